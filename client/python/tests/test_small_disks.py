@@ -12,6 +12,7 @@ from typing import BinaryIO
 import numpy as np
 import pytest
 from conftest import Server, until
+from failing import KINDS, FileFaults, library
 
 import tensorhold
 
@@ -167,6 +168,32 @@ def test_follower_whose_flush_does_not_fit_comes_back_after_a_deletion(start: St
         client.delete_model("old")
     until(lambda: "shard 0 is repaired" in (small.folder / "log").read_text())
     assert 40 < stored() < 64
+
+
+@pytest.mark.skipif(not shutil.which("cc"), reason="no C compiler")
+def test_failed_log_takes_deletions_far_below_the_reserve(start: Start) -> None:
+    server = start("--shards=1")
+    data, faults = server.folder / "data", FileFaults(server.folder / "faults")
+
+    def stored() -> int:
+        return sum(one.stat().st_size for one in list(data.glob("shards/*/db/*.sst"))) // MIB
+
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.create_model("m", {"w": np.random.default_rng(1).random(4 * MIB, np.float32)})
+        server.command("status", "--checksums")  # flushes
+        assert stored() >= 16
+        server.kill()
+        server._environment |= {
+            "LD_PRELOAD": str(library(server.folder / "files.so", "files.c")),
+            "LAB_FILES": str(data),
+            "LAB_FAULT": str(server.folder / "faults"),
+        }
+        server.start("--shards=1", "--disk.reserve=1000000GiB")
+        client.pull("m")
+        faults.arm("write raft/N/current/log_inprogress_N", 1, KINDS["full"])
+        client.delete_model("m")
+    until(lambda: stored() == 0)
+    assert "can't be written" in (server.folder / "log").read_text()
 
 
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:

@@ -361,12 +361,7 @@ final class DataDirectory implements AutoCloseable {
   void deleteSpares() {
     try {
       for (Path group : FileUtil.list(files.logs())) {
-        Path payloads = new DataFiles.GroupLog(group).payloads();
-        for (Path file : Files.isDirectory(payloads) ? FileUtil.list(payloads) : List.<Path>of()) {
-          if (DataFiles.GroupLog.SPARE.matcher(String.valueOf(file.getFileName())).matches()) {
-            Files.delete(file);
-          }
-        }
+        new DataFiles.GroupLog(group).deleteSpares();
       }
     } catch (IOException e) {
       log.warn("spare files in {} are kept: {}", files.logs(), e.toString());

@@ -14,6 +14,7 @@ import io.tensorhold.server.admin.ServerReport;
 import io.tensorhold.server.admin.StatusPages;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.ByteSize;
+import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterNode;
@@ -157,7 +158,7 @@ public final class TensorholdServer implements AutoCloseable {
                   rocks,
                   settings,
                   others,
-                  () -> free.getAsLong() < reserve.bytes() / 4,
+                  () -> free.getAsLong() < Math.min(reserve.bytes() / 4, Limits.REOPEN_LOG_BYTES),
                   available,
                   tls));
       DiskSpaceMonitor disk =

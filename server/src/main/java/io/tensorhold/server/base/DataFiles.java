@@ -1,5 +1,6 @@
 package io.tensorhold.server.base;
 
+import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
@@ -314,6 +315,16 @@ public record DataFiles(Path directory) {
 
     public Path spare(long epoch) {
       return payloads().resolve("spare-%016x".formatted(epoch));
+    }
+
+    /** Deletes the files for payload segments to come. The log must be closed. */
+    public void deleteSpares() throws IOException {
+      Path folder = payloads();
+      for (Path file : Files.isDirectory(folder) ? FileUtil.list(folder) : List.<Path>of()) {
+        if (SPARE.matcher(String.valueOf(file.getFileName())).matches()) {
+          Files.delete(file);
+        }
+      }
     }
   }
 }

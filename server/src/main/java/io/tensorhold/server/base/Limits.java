@@ -200,5 +200,11 @@ public final class Limits {
   /** Number of shards of a cluster. */
   public static final int SHARDS = 256;
 
+  /**
+   * Free bytes at which a log that could not be written is opened again, unless a quarter of {@code
+   * disk.reserve} is less. Only an open log takes the deletions that free more.
+   */
+  public static final long REOPEN_LOG_BYTES = 16 << 20;
+
   private Limits() {}
 }

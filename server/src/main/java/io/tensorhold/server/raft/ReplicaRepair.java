@@ -374,7 +374,7 @@ final class ReplicaRepair implements AutoCloseable {
   }
 
   ReplicaCondition condition(ShardReplica shard) {
-    if (isDamaged(shard) || fetcher.lacksSpace(shard.shard())) {
+    if (isDamaged(shard) || fetcher.lacksSpace(shard.shard()) || fetcher.isBehind(shard.shard())) {
       return ReplicaCondition.UNFIT;
     }
     if (waits(shard)) {
@@ -565,6 +565,9 @@ final class ReplicaRepair implements AutoCloseable {
     stopped.add(shard);
     raft.groups().stop(shard.group());
     shard.stateMachine().close();
+    if (diskFull.getAsBoolean()) {
+      logs.of(shard.group()).deleteSpares(); // a closed log does not give them up by itself
+    }
     if (alone || !diskFull.getAsBoolean()) {
       log.warn("the group of shard {} has ended, and is restarted", shard.shard());
       logs.recover(shard.group());

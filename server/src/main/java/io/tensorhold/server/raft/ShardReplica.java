@@ -202,8 +202,8 @@ final class ShardReplica implements ShardLog {
   private Refusal logFailed() {
     return new Refusal(
         Reason.UNAVAILABLE,
-        "the log of shard %d could not be written, and is opened again once the disk has space"
-            .formatted(shard));
+        "the log of shard %d could not be written, and is opened again once the disk has space: %d MiB will do"
+            .formatted(shard, Limits.REOPEN_LOG_BYTES >> 20));
   }
 
   @Override

@@ -5,7 +5,9 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.rocksdb.LiveFileMetaData;
+import org.rocksdb.RocksDB;
 import org.rocksdb.RocksDBException;
 
 /**
@@ -26,6 +28,12 @@ public final class Compactions {
   /** Whether something was deleted since a failed compaction was last begun again. */
   private volatile boolean freed;
 
+  /**
+   * Whether something may have been deleted since a full disk last had the files measured, as by an
+   * earlier process.
+   */
+  private final AtomicBoolean unmeasured = new AtomicBoolean(true);
+
   private volatile boolean reclaiming;
 
   Compactions(
@@ -45,6 +53,7 @@ public final class Compactions {
   /** Notes that parameters, or the rows of versions, were deleted. */
   void noteFreed() {
     freed = true;
+    unmeasured.set(true);
   }
 
   private void resumeUnlessFlushing() throws RocksDBException {
@@ -80,12 +89,17 @@ public final class Compactions {
   }
 
   /**
-   * Frees overwritten data if space is short; on the thread of {@link #mergeFlushes}.
+   * Frees overwritten data if space is short; on the thread of {@link #mergeFlushes}. Deleted data
+   * counts only on a full disk: a job that keeps its last versions would have it scanned at each
+   * seal.
    *
    * @param spare free bytes beyond the reserve
    */
   public void reclaim(long spare) {
     try {
+      if (spare <= 0 && unmeasured.getAndSet(false) && mayHaveTombstones()) {
+        overwritten.deleted();
+      }
       List<LiveFileMetaData> files = store.files();
       reclaiming = damagedFiles.names().isEmpty() && overwritten.isSuspected(files, spare);
       if (reclaiming && overwritten.isWorthRewriting(files)) {
@@ -101,6 +115,15 @@ public final class Compactions {
       overwritten.failed(); // as of a merge; RocksDB may also have begun to compact these files
     } finally {
       reclaiming = false;
+    }
+  }
+
+  private boolean mayHaveTombstones() {
+    try {
+      return database.read(RocksDB::getPropertiesOfAllTables).values().stream()
+          .anyMatch(file -> file.getNumDeletions() > 0 || file.getNumRangeDeletions() > 0);
+    } catch (RocksDBException | Refusal | StoreException unknown) {
+      return true;
     }
   }
 

@@ -6,8 +6,8 @@ import java.util.function.LongSupplier;
 import org.rocksdb.LiveFileMetaData;
 
 /**
- * Decides when a database is rewritten to free the former values of its blocks and rows. For one
- * thread.
+ * Decides when a database is rewritten to free the former values of its blocks and rows, and those
+ * that are deleted. For one thread.
  *
  * <p>RocksDB compacts after eight flushes, each of which may hold a whole model. A disk can be full
  * before that, and then gets no more flushes. So where space is short, the live data is measured by
@@ -30,6 +30,7 @@ final class OverwrittenData {
   private final LongSupplier usable;
   private long measuredFiles;
   private long garbage;
+  private boolean hasDeleted;
   private boolean fitted = true;
   private volatile long wanted;
   private volatile long wantedAt;
@@ -47,21 +48,22 @@ final class OverwrittenData {
   }
 
   /**
-   * Whether space is short, and enough may be overwritten: files of one level below 0 don't
-   * overlap.
+   * Whether space is short, and enough may be deleted or overwritten: files of one level below 0
+   * don't overlap.
    *
    * @param spare free bytes beyond the reserve
    */
   boolean isSuspected(List<LiveFileMetaData> files, long spare) {
     long all = bytes(files);
     if (all < measuredFiles) { // by RocksDB's own compaction, or a deletion
-      freed();
+      measuredFiles = 0;
     }
     long before = wanted;
     wanted = Math.min(before, all + all / 8);
     int lowest = Math.max(1, files.stream().mapToInt(LiveFileMetaData::level).max().orElse(0));
+    long above = bytes(files.stream().filter(file -> file.level() < lowest).toList());
     return spare < HEADROOM * all
-        && isMuch(bytes(files.stream().filter(file -> file.level() < lowest).toList()), all)
+        && (hasDeleted || isMuch(above, all))
         && files.stream().noneMatch(LiveFileMetaData::beingCompacted)
         && System.nanoTime() - notBefore >= 0;
   }
@@ -74,6 +76,7 @@ final class OverwrittenData {
       measuredFiles = all;
     }
     if (!isMuch(garbage, all)) {
+      hasDeleted = false;
       return false;
     }
     long live = all - garbage;
@@ -94,8 +97,15 @@ final class OverwrittenData {
     return System.nanoTime() - wantedAt < PATIENCE_NANOS ? wanted : 0;
   }
 
+  /** Has the files measured anew: their sizes don't tell how much their tombstones hide. */
+  void deleted() {
+    hasDeleted = true;
+    measuredFiles = 0;
+  }
+
   /** Notes that the files were rewritten. */
   void freed() {
+    hasDeleted = false;
     measuredFiles = 0;
   }
 

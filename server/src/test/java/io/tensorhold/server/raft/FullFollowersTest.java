@@ -7,6 +7,7 @@ import static io.tensorhold.server.raft.snapshot.ReplicaCondition.WORKS;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import java.io.IOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -44,6 +45,18 @@ class FullFollowersTest {
       }
 
       until("both again", () -> nodes.condition("b") == WORKS && nodes.condition("c") == WORKS);
+    }
+  }
+
+  @Test
+  void theyGiveUpTheirSpareFiles() throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      Files.createDirectories(nodes.shardLog("b").payloads());
+      Path spare = Files.createFile(nodes.shardLog("b").spare(99));
+      nodes.fillDisk("b");
+      nodes.node("b").member(0).close();
+
+      until("its deletion", () -> !Files.exists(spare));
     }
   }
 }

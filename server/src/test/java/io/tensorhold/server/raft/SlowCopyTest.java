@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.log.GroupLogs;
+import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.nio.file.StandardWatchEventKinds;
@@ -49,6 +50,21 @@ class SlowCopyTest {
       assertThat(took).isGreaterThan(pause.multipliedBy(QUESTIONS - 3));
       move.join();
       until("the end of the change", () -> a.held().getFirst().changing().isEmpty());
+    }
+  }
+
+  /** A full follower would delete its own database, and leave the leader with the only one. */
+  @Test
+  void nobodyReliesOnAReplicaThatWaitsForItsCopy(@TempDir Path directory) throws Exception {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      placeOnNewServer(nodes);
+      var _ = CompletableFuture.runAsync(() -> aligns(nodes.node("a")));
+      asked.join();
+      ReplicaCondition meanwhile = nodes.condition("d");
+      released.complete(null);
+
+      assertThat(meanwhile).isEqualTo(ReplicaCondition.UNFIT);
+      until("its copy", () -> nodes.condition("d") == ReplicaCondition.WORKS);
     }
   }
 

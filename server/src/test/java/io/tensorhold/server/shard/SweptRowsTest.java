@@ -26,6 +26,8 @@ import java.util.Map;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Rows of a version lie between the tombstones of a deleted one. */
 class SweptRowsTest {
@@ -55,6 +57,47 @@ class SweptRowsTest {
           .keptRows()
           .find(7, all, all.length, 0, _ -> false, () -> false, (key, _, _) -> found.add(key));
       assertThat(found).containsExactly(-1000L, -999L, -1L, 500L, 999L);
+    }
+  }
+
+  /** It gets no flushes, after which RocksDB would compact. */
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void aFullDiskGetsTheirSpaceBack(boolean restarts, @TempDir Path folder) throws IOException {
+    int dim = 1024;
+    TableSettings rows = new TableSettings(dim, Initializer.of("zeros", Map.of(), 1), 0);
+    List<byte[]> log = new ArrayList<>();
+    log.add(EntryFormat.register(new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows)));
+    for (int seq = 1; seq <= 4; seq++) {
+      long[] keys = LongStream.range(seq % 2 * 800L, seq % 2 * 800L + 800).toArray();
+      float[] values = new float[keys.length * dim];
+      Arrays.fill(values, seq);
+      MemorySegment memory = MemorySegment.ofArray(values);
+      log.add(
+          EntryFormat.step(
+              null, new RowPush(new Tag(1, seq, 0), Operation.ADD, 7, Codec.F32, keys, memory)));
+    }
+    log.add(3, EntryFormat.version(VersionChange.seal(1, 7, 7)));
+    log.add(EntryFormat.version(VersionChange.delete(1, 7, 7)));
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ReplayedShard shard = new ReplayedShard(folder, 256 << 20, rocks)) {
+      for (int until : new int[] {3, 5}) {
+        shard.replay(log, until);
+        shard.flush();
+      }
+      shard.store.compactions().reclaim(0); // all that is left is live, and in one level
+      shard.replay(log, 6);
+      shard.flush();
+      shard.sweep();
+      if (restarts) {
+        shard.reopen();
+      }
+      shard.store.compactions().reclaim(1);
+      assertThat(shard.store.bytes()).isBetween(12L << 20, 14L << 20);
+
+      shard.store.compactions().reclaim(0);
+
+      assertThat(shard.store.bytes()).isBetween(6L << 20, 7L << 20);
     }
   }
 

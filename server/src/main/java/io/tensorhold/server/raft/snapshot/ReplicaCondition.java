@@ -8,6 +8,6 @@ public enum ReplicaCondition {
   /** It is intact and waits for space, for which it may give up its database. */
   WAITS,
 
-  /** It is damaged, has no copy yet, or is not there. */
+  /** It is damaged, is not there, or waits for a copy. */
   UNFIT
 }

@@ -72,6 +72,9 @@ public final class SnapshotFetcher implements AutoCloseable {
    */
   private final Set<Integer> stuck = ConcurrentHashMap.newKeySet();
 
+  /** By shard, the fetches in the background that have not been answered yet. */
+  private final Map<Integer, Integer> started = new ConcurrentHashMap<>();
+
   /** By shard: a fetch deletes the files of any other. */
   private final Map<Integer, Lock> turns = new ConcurrentHashMap<>();
 
@@ -132,6 +135,11 @@ public final class SnapshotFetcher implements AutoCloseable {
     return space.refuses(shard);
   }
 
+  /** Whether a replica lacks more than its leader's log has, and a copy is on its way. */
+  public boolean isBehind(int shard) {
+    return started.containsKey(shard);
+  }
+
   /** Notes that a replica has left this server, and needs no copy any more. */
   public void forget(int shard) {
     space.forget(shard);
@@ -177,6 +185,7 @@ public final class SnapshotFetcher implements AutoCloseable {
       String serverId,
       String fallback,
       long minIndex) {
+    started.merge(shard, 1, Integer::sum);
     return CompletableFuture.supplyAsync(
             () -> {
               try {
@@ -201,7 +210,8 @@ public final class SnapshotFetcher implements AutoCloseable {
                     Refusal.textOf(failure));
               }
             })
-        .exceptionallyCompose(SnapshotFetcher::fail);
+        .exceptionallyCompose(SnapshotFetcher::fail)
+        .whenComplete((_, _) -> started.computeIfPresent(shard, (_, n) -> n > 1 ? n - 1 : null));
   }
 
   /** Reports a failure after a while: Ratis asks for another copy at once. */
