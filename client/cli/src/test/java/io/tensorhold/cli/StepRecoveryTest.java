@@ -1,6 +1,7 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ClientOptions;
 import io.tensorhold.client.JoinOptions;
@@ -112,6 +113,32 @@ class StepRecoveryTest {
       assertThat(again.lastStep()).isZero();
       step(again, 1, 0, 0).join();
       step(again, 2, 1, 1).join();
+    }
+    assertThat(client.pullFloats(model.parameter("a"))).containsOnly(-1);
+    assertThat(client.pullFloats(model.parameter("b"))).containsOnly(-1);
+  }
+
+  @Test
+  void successorGetsPastAStepThatHasFailedAndWasLeftOut() {
+    ModelHandle model = model("failed-gap", 2, "sgd", Map.of("lr", 1.0));
+    try (Worker other = client.joinModel("failed-gap", 0, 2)) {
+      Worker killed = client.joinModel("failed-gap", 1, 2);
+      killed.setHyper(Map.of("", Map.of("lr", 0.5)));
+      for (var failed : List.of(step(other, 1, 0, 0), step(killed, 1, 0, 0))) {
+        assertThatThrownBy(failed::join).hasMessageContaining("lr");
+      }
+      CompletableFuture<PushResult> next = step(other, 2, 1, 1);
+      float[] ones = new float[ELEMENTS];
+      Arrays.fill(ones, 1);
+      StepPieces.pushHalfOfAShard(SharedServer.address(), killed, model.parameter("a"), 2, ones);
+      killed.abandon();
+
+      try (Worker again = client.joinModel("failed-gap", 1, 2)) {
+        assertThat(again.lastStep()).isZero();
+        step(again, 1, 0, 0).join();
+        step(again, 2, 1, 1).join();
+        next.join();
+      }
     }
     assertThat(client.pullFloats(model.parameter("a"))).containsOnly(-1);
     assertThat(client.pullFloats(model.parameter("b"))).containsOnly(-1);

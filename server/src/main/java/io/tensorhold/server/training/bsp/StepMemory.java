@@ -119,9 +119,13 @@ final class StepMemory {
 
   /**
    * Whether a step was made without something that a push has. A former job's step does not count:
-   * the next job must get past it on all shards, whatever it trains.
+   * the next job must get past it on all shards, whatever it trains. Nor does a step that was left
+   * out, of which the shard has a part at most.
    */
   boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
+    if (sink.state().overlay().isSkippedByFormer(key.model(), key.number(), push.rank())) {
+      return false;
+    }
     Content made = contents.get(key);
     boolean unlike =
         made == null // another leader has begun it
