@@ -29,7 +29,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>For BSP models the moment is the end of a step: parts of the latest step that any shard has
  * begun pass, later ones are held, and a shard seals when that step is complete there. If the model
- * has no workers any more, nobody completes it, and the version has what was made of it.
+ * has no workers any more, nobody completes it, and the version has what was made of it. If they go
+ * on to the next step instead, the version is given up at once, and its client asks again.
  *
  * <p>The sink uses the gate's lock as its own: what has passed is in the sink before all hold.
  */
@@ -80,6 +81,11 @@ public final class VersionGate {
       return stepPart == null
           ? parameters.stream().anyMatch(parameter -> version.covers(parameter.id()))
           : version.covers(stepPart.model()) && !(stepPart.together() && stepPart.step() <= step);
+    }
+
+    /** Whether the ranks have gone on: the barrier lets no step overtake one that they make. */
+    boolean holdsLaterStep() {
+      return turns.stream().map(Turn::stepPart).anyMatch(part -> part != null && part.together());
     }
 
     boolean over(long now) {
@@ -214,6 +220,8 @@ public final class VersionGate {
                 ? "step %d has begun, and some rank has not sent its gradients, as `describe` shows"
                     .formatted(hold.step)
                 : "it took too long");
+      } else if (hold.sealing && hold.holdsLaterStep() && !whole(hold)) {
+        hold.giveUp("step %d stays half made, and the next one comes first".formatted(hold.step));
       } else if (hold.sealing && whole(hold) && maySeal.getAsBoolean()) {
         hold.seal.pass();
       } else {

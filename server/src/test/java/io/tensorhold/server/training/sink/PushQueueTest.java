@@ -305,6 +305,23 @@ class PushQueueTest {
     assertThat(queue.hold(VersionChange.seal(2, 1, 1), true)).isZero();
   }
 
+  /** Only the next step makes the shard whole, and that would wait for the version. */
+  @Test
+  void versionGivesWayWhenRanksGoOnFromAHalfMadeStep() {
+    var _ = queue.hold(VersionChange.seal(1, 1, 1), true);
+    CompletableFuture<PushAck> sealed = queue.gate().seal(1, 7, false);
+    queue.releaseHeld();
+    assertThat(sealed).isNotDone();
+
+    BlockPush nothing =
+        new BlockPush(List.of(), Push.Operation.GRADIENT, List.of(), MemorySegment.NULL);
+    var _ = queue.append(1, 1, StepParts.numbered(1, 8, 0, 1, true, 0, 0), nothing, Set.of());
+    queue.releaseHeld();
+
+    assertThat(sealed.exceptionNow()).hasMessageContaining("step 7 stays half made");
+    assertThat(entries).hasSize(1);
+  }
+
   @Test
   void versionsKnowNothingOfStepsThatWereLostWithATerm() {
     OverlayWriter overlay = new OverlayWriter(new Log(), queue, () -> shard.nanos, () -> {});
