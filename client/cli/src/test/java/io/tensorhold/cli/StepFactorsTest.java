@@ -12,8 +12,10 @@ import static io.tensorhold.cli.NormsJob.spec;
 import static io.tensorhold.cli.NormsJob.weights;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.offset;
 import static org.assertj.core.api.Assertions.withinPercentage;
 
+import io.tensorhold.client.GradientCodec;
 import io.tensorhold.client.JoinOptions;
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.Parameter;
@@ -37,6 +39,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -141,8 +144,7 @@ class StepFactorsTest {
       float[] g = gradient(tensor, 0, step);
       float[] w = weights(client, name).get(tensor);
       for (int i = 0; i < w.length; i++) {
-        assertThat((double) w[i])
-            .isCloseTo(start[i] - LR * scale * g[i], org.assertj.core.data.Offset.offset(1e-6));
+        assertThat((double) w[i]).isCloseTo(start[i] - LR * scale * g[i], offset(1e-6));
       }
     }
   }
@@ -199,6 +201,49 @@ class StepFactorsTest {
         again.step(2, gradients(again.model(), 0, 2)).join();
       }
       assertStepped(client, "m", 2, 0.25f);
+    }
+  }
+
+  @Test
+  void cancelledStepKeepsTheRemainderOfWhatAnotherRanksFactorsApply() throws Exception {
+    try (LocalServer server = LocalServer.shared();
+        TensorholdClient client = server.connect()) {
+      ModelSpec.Builder spec = clipped("m", 2).toBuilder();
+      spec.getOptimizerBuilder().setClipNorm(1e9f);
+      ModelHandle model = model(client, spec.build());
+      Worker worker = client.joinModel("m", new JoinOptions(0, 2));
+      Worker dead = client.joinModel("m", new JoinOptions(1, 2));
+      worker.session().encodeGradients(GradientCodec.topK(0.5));
+      int made = shards(dead).getFirst();
+      CompletableFuture<PushResult> cancelled = worker.step(1, gradients(worker.model(), 0, 1));
+      assertThat(whole(server.address(), dead, made, 10).hasSums()).isTrue();
+      assertThat(bring(server.address(), dead, made, 11, 1).hasFactors()).isTrue();
+      cancelled.cancel(true);
+      dead.abandon();
+
+      Map<Parameter, MemorySegment> zeros = new HashMap<>();
+      for (Parameter one : gradients(model, 0, 1).keySet()) {
+        zeros.put(one, MemorySegment.ofArray(new float[(int) one.elements()]));
+      }
+      try (worker;
+          Worker again = client.joinModel("m", new JoinOptions(1, 2))) {
+        for (int step = 1; step <= 3; step++) {
+          CompletableFuture.allOf(worker.step(step, zeros), again.step(step, zeros)).join();
+        }
+      }
+
+      for (int tensor = 0; tensor < SIZES.length; tensor++) {
+        float[] start = random(tensor, SIZES[tensor], 1);
+        float[] own = gradient(tensor, 0, 1);
+        float[] others = gradient(tensor, 1, 1);
+        float[] w = weights(client, "m").get(tensor);
+        for (int i = 0; i < w.length; i++) {
+          boolean isMade =
+              ShardHash.shard(model.parameter(NAMES.get(tensor)).id(), i / 256, 4) == made;
+          assertThat((double) w[i])
+              .isCloseTo(start[i] - LR * (own[i] + (isMade ? others[i] : 0)) / 2, offset(1e-4));
+        }
+      }
     }
   }
 

@@ -172,8 +172,10 @@ final class GradientEncoder {
   private synchronized void undo(
       Map<Parameter, @Nullable MemorySegment> gradients, Attempt attempt) {
     Set<Block> taken = new HashSet<>();
+    // A shard applies all that it has measured with the factors of any one message.
+    boolean mayBeScaled = attempt.messages.stream().anyMatch(BlockMessage::mayBeApplied);
     for (BlockMessage message : attempt.messages) {
-      if (message.mayBeApplied()) {
+      if (message.mayBeApplied() || (mayBeScaled && message.isMeasured())) {
         message.blocks().forEach(part -> taken.add(Block.of(part)));
       }
     }

@@ -13,6 +13,7 @@ import io.tensorhold.wire.frame.Frame;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
@@ -164,6 +165,11 @@ abstract class PushMessage {
                 default -> givenUp != null && step.attempt == null;
               };
     };
+  }
+
+  /** Whether its shard has answered with sums, and keeps it until any rank brings the factors. */
+  final boolean isMeasured() {
+    return acknowledged.state() == Future.State.SUCCESS && acknowledged.resultNow().hasSums();
   }
 
   /** Its number among the messages that its shard gets of a push. */
