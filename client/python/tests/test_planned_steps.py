@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import numpy as np
 import pytest
 from conftest import until
@@ -59,6 +61,28 @@ def test_replaced_step_leaves_no_residual(client, name):
             worker.finish(replaced, {"w": ONES})
         worker.step({"w": 0 * ONES})
     assert not client.pull(name)["w"].any()
+
+
+@pytest.mark.parametrize("steps_since", [1, 2])
+def test_replaced_step_takes_nothing_from_the_one_under_way(client, name, steps_since):
+    parameters = {"a": (4,), "b": (4,), "rows": tensorhold.TableSpec(4, "zeros")}
+    model = client.create_model(name, parameters, optimizer=SGD, consistency="bsp", workers=1)
+    gradient, zeros = np.array([8, 4, 2, 1], np.float32), {"a": 0 * ONES, "b": 0 * ONES}
+    with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.25)) as worker:
+        plan = worker.plan([[worker.model["a"]], [worker.model["b"]]])
+        replaced = worker.begin(plan)
+        for _ in range(steps_since):
+            worker.step(zeros)
+        present = worker.begin(plan)
+        worker.send(present, 0, {"a": gradient})
+        worker.core.keep_rows(worker.model.table("rows"), [7], ONES[None])  # as embeddings do
+        with contextlib.suppress(tensorhold.StepError):
+            worker.finish(replaced)
+        worker.finish(present)
+        for _ in range(3):
+            worker.step(zeros)
+    assert (client.pull(name)["a"] == -gradient).all()
+    assert (client.pull_rows(model.table("rows"), [7]) == -1).all()
 
 
 def test_plan_of_another_model_is_refused(client, name):

@@ -350,7 +350,7 @@ class WorkerCore:
         begun = self._begun
         if begun is step:
             return
-        if step.number <= self.last_step:  # shards drop it, and so must the residuals
+        if self._is_past(step):  # shards drop it, and so must the residuals
             step._encoder = Encoder()
             step._encoder.use(self.encoder.codec)
             return
@@ -361,6 +361,10 @@ class WorkerCore:
                 f"that, or begin anew",
             )
         self._begun = step
+
+    def _is_past(self, step: StepCore) -> bool:
+        """Whether a step's number is made: whatever becomes of it, the worker stays as it is."""
+        return step is not self._begun and step.number <= self.last_step
 
     def _own(self, plan: StepPlan) -> StepPlan:
         """A plan with this worker's handle of the model, which records what it has pulled."""
@@ -473,7 +477,7 @@ class WorkerCore:
             raise
 
     def _add_kept_rows(self, step: StepCore) -> None:
-        if not step.lacks_rows:
+        if not step.lacks_rows or self._is_past(step):
             return
         given = {one.name for one in self.model.stepped_tables} - {
             one.name for one in step._lacking()
@@ -484,6 +488,11 @@ class WorkerCore:
         """Waits until every shard has made a step; `retry` sends one again that got no answer."""
         step._require_intact()
         self._claim(step)
+        if self._is_past(step):
+            await step.run()
+            step.answered = True
+            step._warn_of_dropped(replaced=True)
+            return
         try:
             self._add_kept_rows(step)
             await step.run()
@@ -510,8 +519,7 @@ class WorkerCore:
                 step._log_if_partial(f"refused ({failure.reason})")
             raise
         replaced = step.number <= self.last_step
-        if step is self._begun or not replaced:  # else a later one may be under way
-            self.made(step)
+        self.made(step)
         step.answered = True
         if step.number == self._after_load and step._has_duplicates():
             logger.warning(
