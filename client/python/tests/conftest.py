@@ -136,6 +136,14 @@ class Server:
             check=False, capture_output=True, text=True, env={**BRIEF, **os.environ},
         )  # fmt: skip
 
+    def stored_mebibytes(self) -> int:
+        """The size of its databases' files, which it may be deleting meanwhile."""
+        size = 0
+        for file in list(self._data.glob("shards/*/db/*.sst")):
+            with contextlib.suppress(FileNotFoundError):
+                size += file.stat().st_size
+        return size >> 20
+
     def kill(self) -> None:
         assert self._process is not None
         os.kill(self._process.pid, signal.SIGKILL)

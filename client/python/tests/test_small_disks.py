@@ -146,9 +146,6 @@ def test_follower_whose_flush_does_not_fit_comes_back_after_a_deletion(start: St
     first.command("status", "--wait")
     data = small.folder / "data"
 
-    def stored() -> int:
-        return sum(one.stat().st_size for one in list(data.glob("shards/*/db/*.sst"))) // MIB
-
     def fills(file: BinaryIO) -> bool:
         return file.write(bytes(max(0, free(small) - 20) * MIB)) == 0
 
@@ -159,7 +156,7 @@ def test_follower_whose_flush_does_not_fit_comes_back_after_a_deletion(start: St
     with tensorhold.connect(first.address, deadline=120) as client:
         client.create_model("old", {"w": np.ones(24 * MIB, np.float32)})
         client.create_model("new", {"w": [4 * MIB]}, optimizer="adam")
-        until(lambda: stored() >= 88)
+        until(lambda: small.stored_mebibytes() >= 88)
         with (data / "of-another-program").open("ab", 0) as other:
             until(lambda: fills(other) and has_purged())
             fills(other)
@@ -167,7 +164,7 @@ def test_follower_whose_flush_does_not_fit_comes_back_after_a_deletion(start: St
         until(lambda: "flush of shard 0 failed" in (small.folder / "log").read_text())
         client.delete_model("old")
     until(lambda: "shard 0 is repaired" in (small.folder / "log").read_text())
-    assert 40 < stored() < 64
+    assert 40 < small.stored_mebibytes() < 64
 
 
 @pytest.mark.skipif(not shutil.which("cc"), reason="no C compiler")
@@ -175,13 +172,10 @@ def test_failed_log_takes_deletions_far_below_the_reserve(start: Start) -> None:
     server = start("--shards=1")
     data, faults = server.folder / "data", FileFaults(server.folder / "faults")
 
-    def stored() -> int:
-        return sum(one.stat().st_size for one in list(data.glob("shards/*/db/*.sst"))) // MIB
-
     with tensorhold.connect(server.address, deadline=120) as client:
         client.create_model("m", {"w": np.random.default_rng(1).random(4 * MIB, np.float32)})
         server.command("status", "--checksums")  # flushes
-        assert stored() >= 16
+        assert server.stored_mebibytes() >= 16
         server.kill()
         server._environment |= {
             "LD_PRELOAD": str(library(server.folder / "files.so", "files.c")),
@@ -192,7 +186,7 @@ def test_failed_log_takes_deletions_far_below_the_reserve(start: Start) -> None:
         client.pull("m")
         faults.arm("write raft/N/current/log_inprogress_N", 1, KINDS["full"])
         client.delete_model("m")
-    until(lambda: stored() == 0)
+    until(lambda: server.stored_mebibytes() == 0)
     assert "can't be written" in (server.folder / "log").read_text()
 
 
