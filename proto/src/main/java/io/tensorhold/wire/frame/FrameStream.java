@@ -15,8 +15,8 @@ import java.lang.foreign.ValueLayout;
 /**
  * The bytes of an outgoing frame. gRPC drains it into its own buffers, once. If the channel's
  * allocator is a {@link WireAllocator}, large pieces become components of such a buffer without a
- * copy; otherwise the payload is copied through a scratch array that stays in the processor's
- * cache.
+ * copy; otherwise the payload is copied: unless it lies in a byte array, through a scratch array
+ * that stays in the processor's cache.
  */
 final class FrameStream extends InputStream implements Drainable, KnownLength {
   private static final int SCRATCH_BYTES = 32 << 10;
@@ -114,6 +114,10 @@ final class FrameStream extends InputStream implements Drainable, KnownLength {
   private void copyTo(OutputStream target) throws IOException {
     byte[] scratch = SCRATCH.get();
     for (MemorySegment piece : frame.pieces()) {
+      if (piece.heapBase().orElse(null) instanceof byte[] array) {
+        target.write(array, (int) piece.address(), (int) piece.byteSize());
+        continue;
+      }
       for (long at = 0; at < piece.byteSize(); at += SCRATCH_BYTES) {
         int count = (int) Math.min(SCRATCH_BYTES, piece.byteSize() - at);
         MemorySegment.copy(piece, ValueLayout.JAVA_BYTE, at, scratch, 0, count);

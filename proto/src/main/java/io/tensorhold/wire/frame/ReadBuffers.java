@@ -7,10 +7,11 @@ import java.util.ArrayDeque;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A pool of {@value #KEPT} buffers of {@value #BYTES} bytes for reads from sockets, as many as two
- * connections need at their full window. Netty's own pools return chunks to the system and clear
- * new ones all the time while payloads wait to be read: an eighth of a server's time under a stream
- * of pushes.
+ * A pool of {@value #KEPT} buffers of one size, for reads from sockets and for messages that are
+ * copied; of the largest, as many as two connections need at their full window. Netty's own pools
+ * return chunks to the system and clear new ones all the time while payloads wait to be read: an
+ * eighth of a server's time under a stream of pushes. With a heap of up to 512 MiB they keep no
+ * buffer above 16.5 KiB at all.
  */
 public final class ReadBuffers {
   /**
@@ -22,9 +23,24 @@ public final class ReadBuffers {
   static final int KEPT = 64;
 
   private final ArrayDeque<ByteBuffer> free = new ArrayDeque<>();
+  private final int size;
   private int made;
 
-  /** A buffer of up to {@value #BYTES} bytes that may grow elsewhere; null: all are in use. */
+  /** A pool for the largest reads. */
+  public ReadBuffers() {
+    this(BYTES);
+  }
+
+  ReadBuffers(int size) {
+    this.size = size;
+  }
+
+  /** Whether so many bytes fill more than half of a buffer. */
+  boolean suits(int bytes) {
+    return bytes > size / 2 && bytes <= size;
+  }
+
+  /** A buffer of up to the pool's size that may grow elsewhere; null: all are in use. */
   @Nullable UnpooledDirectByteBuf take(ByteBufAllocator allocator, int bytes, int maxBytes) {
     ByteBuffer memory;
     synchronized (free) {
@@ -37,7 +53,7 @@ public final class ReadBuffers {
       }
     }
     return new ReadBuffer(
-        allocator, memory == null ? ByteBuffer.allocateDirect(BYTES) : memory, bytes, maxBytes);
+        allocator, memory == null ? ByteBuffer.allocateDirect(size) : memory, bytes, maxBytes);
   }
 
   private final class ReadBuffer extends UnpooledDirectByteBuf {

@@ -25,7 +25,12 @@ public final class WireAllocator extends AbstractByteBufAllocator {
 
   private final ByteBufAllocator memory;
   private final boolean passThrough;
-  private final ReadBuffers reads = new ReadBuffers();
+  private final ReadBuffers[] pools = {
+    new ReadBuffers(32 << 10),
+    new ReadBuffers(64 << 10),
+    new ReadBuffers(128 << 10),
+    new ReadBuffers()
+  };
   private final LongAdder passed = new LongAdder();
 
   /** A frame that announced itself, and the buffer that was handed out for it. */
@@ -102,8 +107,9 @@ public final class WireAllocator extends AbstractByteBufAllocator {
 
   @Override
   protected ByteBuf newDirectBuffer(int initialCapacity, int maxCapacity) {
-    if (initialCapacity > ReadBuffers.BYTES / 2 && initialCapacity <= ReadBuffers.BYTES) {
-      ByteBuf buffer = reads.take(this, initialCapacity, maxCapacity);
+    for (ReadBuffers pool : pools) {
+      ByteBuf buffer =
+          pool.suits(initialCapacity) ? pool.take(this, initialCapacity, maxCapacity) : null;
       if (buffer != null) {
         return toLeakAwareBuffer(buffer);
       }

@@ -11,6 +11,7 @@ import io.grpc.stub.ServerCalls;
 import io.grpc.stub.StreamObserver;
 import io.netty.buffer.AdaptiveByteBufAllocator;
 import io.netty.buffer.ByteBuf;
+import io.netty.buffer.UnpooledByteBufAllocator;
 import io.netty.channel.ChannelOption;
 import io.netty.util.ResourceLeakDetector;
 import io.netty.util.ResourceLeakDetectorFactory;
@@ -273,6 +274,20 @@ class WireTest {
     ByteBuf again = reads.take(elsewhere, ReadBuffers.BYTES, ReadBuffers.BYTES);
     assertThat(again).isNotNull();
     again.release();
+  }
+
+  @Test
+  void buffersThatNettyWouldNotKeepAreUsedAgain() {
+    UnpooledByteBufAllocator elsewhere = new UnpooledByteBufAllocator(true);
+    WireAllocator allocator = new WireAllocator(elsewhere, true);
+    for (int bytes = (16 << 10) + 1; bytes <= ReadBuffers.BYTES; bytes += 4099) {
+      for (int again = 0; again <= ReadBuffers.KEPT; again++) {
+        ByteBuf buffer = allocator.buffer(bytes, bytes);
+        assertThat(buffer.writableBytes()).isEqualTo(bytes);
+        assertThat(elsewhere.metric().usedDirectMemory()).as("for %d bytes", bytes).isZero();
+        buffer.release();
+      }
+    }
   }
 
   @Test
