@@ -51,18 +51,22 @@ def waits(status: training_pb2.TrainingStatus, waiting: int | None = None) -> li
         one.rank: f"{one.label or 'no label'}, heard of {one.heartbeat_age_ms / 1000:.0f} s ago"
         for one in status.sessions
     }
-    missing = {
-        (wait.step, rank)
-        for shard in status.shards
-        for wait in shard.waits
-        for rank in wait.missing
-        if waiting is None or waiting in wait.waiting
-    }
+    missing: set[tuple[int, int]] = set()
+    dropped: set[int] = set()
+    for wait in (wait for shard in status.shards for wait in shard.waits):
+        if waiting is None or waiting in wait.waiting:
+            if wait.for_memory:
+                dropped.add(wait.step)
+            else:
+                missing.update((wait.step, rank) for rank in wait.missing)
     lines = [
         f"step {step} waits for rank {rank} ({labels.get(rank, 'no live session')})"
         for step, rank in sorted(missing)[:NAMED_RANKS]
     ]
-    return lines + [f"{len(missing) - len(lines)} more"] * (len(missing) > len(lines))
+    lines += [f"{len(missing) - len(lines)} more"] * (len(missing) > len(lines))
+    return lines + [
+        f"step {step} waits for space in a server's training.bsp-buffer" for step in sorted(dropped)
+    ]
 
 
 class StepWaits:

@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.OptionalLong;
+import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.TimeUnit;
@@ -96,13 +97,19 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
     Map<Long, TreeSet<Integer>> missing = new TreeMap<>();
     Map<Long, TreeSet<Integer>> where = new TreeMap<>();
     Map<Long, Long> age = new TreeMap<>();
+    Set<Long> dropped = new TreeSet<>();
     for (ShardSteps shard : shards) {
       for (StepWait wait :
           shard.getModelId() == modelId ? shard.getWaitsList() : List.<StepWait>of()) {
         if (!condition.test(wait)) {
           continue;
         }
-        missing.computeIfAbsent(wait.getStep(), s -> new TreeSet<>()).addAll(wait.getMissingList());
+        Set<Integer> ranks = missing.computeIfAbsent(wait.getStep(), s -> new TreeSet<>());
+        if (wait.getForMemory()) {
+          dropped.add(wait.getStep());
+        } else {
+          ranks.addAll(wait.getMissingList());
+        }
         where.computeIfAbsent(wait.getStep(), s -> new TreeSet<>()).add(shard.getShard());
         age.merge(wait.getStep(), wait.getAgeMs(), Math::max);
       }
@@ -116,7 +123,7 @@ public record TrainingView(List<WorkerSession> sessions, List<ShardSteps> shards
                         step,
                         age.get(step),
                         ranks.isEmpty()
-                            ? "the log"
+                            ? dropped.contains(step) ? "space in training.bsp-buffer" : "the log"
                             : String.join(", ", ranks.stream().map(r -> who(modelId, r)).toList()),
                         Objects.requireNonNull(where.get(step))
                             .toString()

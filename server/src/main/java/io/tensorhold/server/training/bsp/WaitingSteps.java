@@ -354,7 +354,7 @@ final class WaitingSteps {
     return waits;
   }
 
-  /** Dropped pushes wait for the ranks that their step lacks; if it lacks none, for themselves. */
+  /** Dropped pushes wait for the ranks that their step lacks; if it lacks none, for memory. */
   private StepWait.Builder waitOfDropped(
       long model, long number, Set<Integer> ranks, long now, MissingRanks names) {
     StepWait.Builder wait = StepWait.newBuilder().setStep(number).addAllWaiting(ranks);
@@ -366,6 +366,6 @@ final class WaitingSteps {
             step ->
                 wait.addAllMissing(names.ofWait(RankSet.bits(step.stragglers)))
                     .setAgeMs(TimeUnit.NANOSECONDS.toMillis(now - step.since)))
-        .orElseGet(() -> wait.addAllMissing(ranks));
+        .orElseGet(() -> wait.addAllMissing(ranks).setForMemory(true));
   }
 }

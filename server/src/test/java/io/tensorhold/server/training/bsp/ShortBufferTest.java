@@ -65,6 +65,8 @@ class ShortBufferTest {
   private GradientBuffer buffer;
   private BspBarrier barrier;
 
+  private boolean waitedForMemory;
+
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (stepPart, push) -> {});
@@ -146,6 +148,7 @@ class ShortBufferTest {
       if (turn % 4 == 0) {
         barrier.sweep();
         buffer.sendAgain();
+        waitedForMemory |= barrier.waits(1).stream().anyMatch(wait -> wait.getForMemory());
       }
     }
     assertThat(unanswered).isEmpty();
@@ -178,6 +181,7 @@ class ShortBufferTest {
       assertThat(shard.closedStep(1)).isEqualTo(step);
       assertThat(buffer.taken()).isZero();
     }
+    assertThat(waitedForMemory).as("the status has named the buffer").isTrue();
   }
 
   @Test
