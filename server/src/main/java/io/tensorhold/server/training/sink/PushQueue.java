@@ -113,13 +113,17 @@ public final class PushQueue implements PushSink {
           && tags.stream().allMatch(tag -> state.applied(tag.session(), tag.seq()));
     }
 
-    /** Whether it has rows of a step whose ranks send more without waiting for its answer. */
+    /**
+     * Whether it has rows of a step whose ranks all send more without waiting for its answer. They
+     * may order tables differently, and then no mean ends the last message of each.
+     */
     private boolean isFollowed() {
       return stepPart != null
           && stepPart.together()
           && stepPart.rows() != null
           && stepPart.factors() == null
-          && stepPart.messages().stream().anyMatch(one -> one.part() + 1 < one.parts());
+          && !stepPart.messages().isEmpty()
+          && stepPart.messages().stream().allMatch(one -> one.part() + 1 < one.parts());
     }
   }
 

@@ -229,9 +229,12 @@ class PushQueueTest {
   }
 
   private CompletableFuture<PushAck> rowsOfStep(int part, int parts, int rows) {
-    List<StepPart.Message> message = List.of(new StepPart.Message(0, part, parts, 0));
+    return rowsOfStep(List.of(new StepPart.Message(0, part, parts, 0)), rows);
+  }
+
+  private CompletableFuture<PushAck> rowsOfStep(List<StepPart.Message> messages, int rows) {
     RowRange range = new RowRange(TABLE.id(), 0, 1);
-    StepPart step = new StepPart(1, 1, true, List.of(), message, List.of(), range, null, false);
+    StepPart step = new StepPart(1, 1, true, List.of(), messages, List.of(), range, null, false);
     MemorySegment values = MemorySegment.ofArray(new float[rows]);
     RowPush push =
         new RowPush(
@@ -252,6 +255,13 @@ class PushQueueTest {
     answer(4); // the table is introduced before them
     assertThat(tables).allMatch(table -> table.state() == Future.State.SUCCESS);
     assertThat(entries).isEmpty();
+  }
+
+  @Test
+  void rowsThatEndTheStepOfAnyRankDoNotWait() {
+    var _ =
+        rowsOfStep(List.of(new StepPart.Message(0, 0, 2, 0), new StepPart.Message(1, 1, 2, 0)), 10);
+    assertThat(entries).hasSize(1);
   }
 
   @Test
