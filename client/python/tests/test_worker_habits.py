@@ -120,13 +120,15 @@ def test_restarted_workers_without_ranks_take_none_from_each_other(client, name)
         one.close()
 
 
-def test_rows_of_an_ssp_step_are_not_limited_by_the_number_of_ranks(client, name):
+@pytest.mark.parametrize(("rows", "shards"), [(512, 0), (1700, 1)])  # more than BSP's slices hold
+def test_rows_of_an_ssp_step_are_not_limited_as_those_of_a_mean(client, name, rows, shards):
+    spec = TableSpec(4096, shards=shards)
     table = client.create_model(
-        name, {"t": TableSpec(4096)}, optimizer=SGD, consistency="ssp", staleness=2, workers=128
+        name, {"t": spec}, optimizer=SGD, consistency="ssp", staleness=2, workers=128
     ).table("t")
-    keys = np.arange(512)
+    keys = np.arange(rows)
     with client.join(name, 0) as worker:
-        worker.step({}, {"t": (keys, np.ones((512, 4096), np.float32))})
+        worker.step({}, {"t": (keys, np.ones((rows, 4096), np.float32))})
     assert (client.pull_rows(table, keys) == -1).all()
 
 

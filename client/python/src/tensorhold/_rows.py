@@ -65,6 +65,8 @@ def _distinct(keys: Keys) -> Keys:
 def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool) -> int:
     """How many messages a shard gets of one rank's rows: one, or as many as a piece has slices.
 
+    Under SSP more, if that is what it takes.
+
     Args:
         one: the step has told the shards already that it is one.
     """
@@ -78,6 +80,8 @@ def _step_messages(table: Table, asked: Keys, shards: int, ranks: int, one: bool
         largest = int(np.bincount(places).max())
         if largest <= most:
             return cut
+    if table.model.consistency == "ssp" and not one:  # no mean has to fit a log entry
+        return _fitting_pieces(table, distinct, shards, most)
     early = ", or begin to send the step when its rows are there (no overlap)" if one else ""
     raise error(
         "LIMIT",
