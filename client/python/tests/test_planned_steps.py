@@ -52,6 +52,25 @@ def test_only_one_of_two_steps_with_a_number_sends(client, name, options, first)
     assert [one[0] for one in client.pull(name).values()] == [-1, -1]
 
 
+@pytest.mark.parametrize("clip_norm", [0, 1e6])  # which holds buckets back
+def test_step_that_is_replaced_with_gradients_is_refused_for_good(client, name, clip_norm):
+    optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=clip_norm)
+    client.create_model(name, {"a": (2,), "b": (2,)}, optimizer=optimizer)
+    with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.5)) as worker:
+        plan = worker.plan([[worker.model["a"]], [worker.model["b"]]])
+        worker.step({"a": np.array([5, 3], "f4")})
+        gradient = {"a": np.array([1, 0], "f4")}
+        replaced = worker.begin(plan)
+        worker.send(replaced, 0, gradient)
+        successor = worker.begin(plan)
+        with pytest.raises(tensorhold.InvalidError, match="given up"):
+            worker.finish(replaced)
+        worker.finish(successor, gradient)
+        for _ in range(2):
+            worker.step({"a": np.zeros(2, "f4")})
+    assert client.pull(name)["a"].tolist() == [-6, -3]
+
+
 def test_replaced_step_leaves_no_residual(client, name):
     client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=1)
     with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.5)) as worker:

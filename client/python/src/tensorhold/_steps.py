@@ -182,6 +182,8 @@ class StepCore:
         """The same, as its first messages have told the shards."""
         self._open: list[training_pb2.OpenStep] = []
         """What shards had applied of it when it was withdrawn, also of unanswered messages."""
+        self._given_up = False
+        """Whether its worker has broken it off when it had encoded gradients."""
         self._told_partial = False
         self._to_repeat = False
         """Whether it was refused for a damaged block; the program mends that, and repeats it."""
@@ -543,10 +545,13 @@ class StepCore:
     def _require_intact(self) -> None:
         """Refuses to go on without what `stop` has given up."""
         if any(task.cancelled() for task in (*self._encodes, *self._sends)):
-            raise error(
-                "REQUEST_INVALID",
-                f"step {self.number} was given up: begin it anew, or retry it if it got no answer",
-            )
+            raise self._refusal_of_given_up()
+
+    def _refusal_of_given_up(self) -> TensorholdError:
+        return error(
+            "REQUEST_INVALID",
+            f"step {self.number} was given up: begin it anew, or retry it if it got no answer",
+        )
 
     def _warn_of_dropped(self, replaced: bool) -> None:
         """Warns once of gradients that do not count, although all shards have acknowledged.

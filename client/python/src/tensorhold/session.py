@@ -297,6 +297,7 @@ class WorkerCore:
             await begun.stop()
             if begun.taken:
                 await self._join_again()
+            begun._given_up = bool(begun._buckets)  # its residuals are gone from here on
             self.encoder._count(begun._applied_blocks())
             if repeats and begun.number == self.last_step:
                 self.last_step -= 1
@@ -345,7 +346,7 @@ class WorkerCore:
     def _claim(self, step: StepCore) -> None:
         """Of steps that were begun with one number, only one sends: shards can't tell them apart.
 
-        A replaced one goes on if its successor was given nothing.
+        A replaced one goes on if neither it nor its successor was given anything.
         """
         begun = self._begun
         if begun is step:
@@ -354,6 +355,8 @@ class WorkerCore:
             step._encoder = Encoder()
             step._encoder.use(self.encoder.codec)
             return
+        if step._given_up or step._session is not self.session:
+            raise step._refusal_of_given_up()
         if begun is not None and begun._used:
             raise error(
                 "REQUEST_INVALID",
