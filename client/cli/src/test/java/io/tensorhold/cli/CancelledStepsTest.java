@@ -1,7 +1,9 @@
 package io.tensorhold.cli;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatCode;
 
+import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.RowGradients;
@@ -11,14 +13,20 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Operation;
 import java.lang.foreign.MemorySegment;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.Random;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.LongStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 
 /** An ASP or SSP worker goes on after a step that it has cancelled, wherever that was. */
 @Timeout(600)
@@ -48,6 +56,37 @@ class CancelledStepsTest {
         CompletableFuture<?> next = worker.step(2L * round + 2, gradients, rows);
         assertThatCode(next::join).doesNotThrowAnyException();
       }
+    }
+  }
+
+  /** Shards may have any of the cancelled messages, whose numbers then stand for other tables. */
+  @ParameterizedTest
+  @EnumSource(names = {"ASP", "SSP"})
+  void repetitionWithTablesInAnotherOrderCountsOnceForEach(Consistency consistency) {
+    TensorholdClient client = SharedServer.client();
+    NewModel spec = new NewModel("swapped " + consistency).tensor("w", 600_000);
+    spec.table("a", 1).table("b", 1).optimizer("sgd", Map.of("lr", 1.0));
+    spec.spec().setConsistency(consistency).setStaleness(consistency == Consistency.SSP ? 1 : 0);
+    ModelHandle model = client.create(spec);
+    var gradients = Map.of(model.parameter("w"), MemorySegment.ofArray(new float[600_000]));
+    long[] keys = LongStream.range(0, ROWS).toArray();
+    float[] values = new float[ROWS];
+    Arrays.fill(values, 1);
+    List<RowGradients> rows =
+        Stream.of("a", "b").map(name -> new RowGradients(model.table(name), keys, values)).toList();
+    Random random = new Random(1);
+    int steps = 60;
+    for (int step = 1; step <= steps; step++) {
+      try (Worker worker = client.joinModel(model.name(), 0, 1)) {
+        assertThat(worker.lastStep()).isEqualTo(step - 1);
+        CompletableFuture<?> cancelled = worker.step(step, gradients, rows);
+        LockSupport.parkNanos(random.nextInt(3_000_000)); // chooses where it is cut off
+        cancelled.cancel(true);
+        worker.step(step, gradients, rows.reversed()).join();
+      }
+    }
+    for (RowGradients one : rows) {
+      assertThat(RowsTest.pull(client, one.table(), keys)).containsOnly(-steps);
     }
   }
 

@@ -14,6 +14,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Calls that are allowed, and hardly ever meant. */
 @ExtendWith(SharedServer.class)
@@ -43,6 +44,22 @@ class WorkerWarningsTest {
       Runnable step = () -> worker.session().step(model, 1, 0, ones).join();
       assertThat(warnings(Session.class, step)).isOne();
       assertThat(warnings(Session.class, step)).isZero();
+    }
+    assertThat(client.pullFloats(model.parameter("w"))).containsExactly(-2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void stepsOfAWorkersSessionReachAllShardsAndPhases(boolean bsp) {
+    NewModel spec = new NewModel("own session " + bsp).tensor("w", 1).table("t", 1);
+    spec.optimizer("sgd", Map.of("lr", 1.0)).spec().getOptimizerBuilder().setClipNorm(100);
+    ModelHandle model = client.create(bsp ? spec.bsp(1) : spec);
+    var ones = Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
+    for (int step = 1; step <= 2; step++) {
+      try (Worker worker = client.joinModel(model.name(), 0, 0)) {
+        assertThat(worker.lastStep()).isEqualTo(step - 1);
+        worker.session().step(model, step, 0, ones).join();
+      }
     }
     assertThat(client.pullFloats(model.parameter("w"))).containsExactly(-2);
   }

@@ -64,11 +64,7 @@ final class BlockMessage extends PushMessage {
     for (int shard : step.skips() ? model.shards(shards) : others) {
       byShard.putIfAbsent(shard, List.of());
     }
-    PushHeader.Builder common = PushHeader.newBuilder().setOperation(operation);
-    if (factors != null) {
-      common.setFactors(factors);
-    }
-    PushHeader header = common.build();
+    PushHeader header = common(operation, factors);
     List<BlockMessage> messages = new ArrayList<>();
     byShard.forEach(
         (shard, all) -> {
@@ -84,6 +80,18 @@ final class BlockMessage extends PushMessage {
           } while (from < all.size());
         });
     return messages;
+  }
+
+  /** A message of a step without blocks. */
+  static BlockMessage empty(
+      ModelHandle model, int shard, Step step, @Nullable StepFactors factors, CallerMemory memory) {
+    PushHeader header = common(Operation.GRADIENT, factors);
+    return new BlockMessage(model, shard, step, List.of(), List.of(), header, memory);
+  }
+
+  private static PushHeader common(Operation operation, @Nullable StepFactors factors) {
+    PushHeader.Builder common = PushHeader.newBuilder().setOperation(operation);
+    return (factors == null ? common : common.setFactors(factors)).build();
   }
 
   /**
@@ -176,6 +184,16 @@ final class BlockMessage extends PushMessage {
   @Override
   int contents() {
     return blocks.size();
+  }
+
+  @Override
+  long names() {
+    long hash = 0;
+    for (BlockPart block : blocks) {
+      hash = StepCuts.hash(hash, block.parameter().id());
+      hash = StepCuts.hash(hash, block.absentBytes() == 0 ? block.block() : ~block.block());
+    }
+    return hash;
   }
 
   @Override

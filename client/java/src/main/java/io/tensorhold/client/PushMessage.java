@@ -185,6 +185,9 @@ abstract class PushMessage {
   /** How many it has itself. */
   abstract int contents();
 
+  /** A hash of which blocks or pieces of a table it has, whatever their values. */
+  abstract long names();
+
   /** The method that carries it. */
   abstract MethodDescriptor<?, ?> method();
 

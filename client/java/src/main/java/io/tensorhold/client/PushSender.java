@@ -400,7 +400,7 @@ final class PushSender {
    * its own. A callback that pushes may wait for the window, and so for answers that the thread of
    * a stream has to deliver.
    */
-  CompletableFuture<PushResult> track(CompletableFuture<PushResult> work, CallerMemory memory) {
+  TransferFuture<PushResult> track(CompletableFuture<PushResult> work, CallerMemory memory) {
     TransferFuture<PushResult> push = new TransferFuture<>(memory, () -> recall(memory));
     Executor callbacks = work.isDone() ? Runnable::run : cluster::later;
     CompletableFuture<Void> known = new CompletableFuture<>();

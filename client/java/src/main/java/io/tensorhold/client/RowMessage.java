@@ -248,6 +248,12 @@ final class RowMessage extends PushMessage {
   }
 
   @Override
+  long names() {
+    RowPieces own = header.getPieces();
+    return StepCuts.hash(StepCuts.hash(~table.id(), own.getOf()), own.getFirst());
+  }
+
+  @Override
   void describe(long session, int part, int parts) {
     if (header.getSession() != 0) {
       return; // it is pushed again with factors, and with the checksum that it had

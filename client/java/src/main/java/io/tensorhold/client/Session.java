@@ -3,6 +3,7 @@ package io.tensorhold.client;
 import io.tensorhold.client.PushMessage.Step;
 import io.tensorhold.client.internal.CallerMemory;
 import io.tensorhold.client.internal.ServerConnection;
+import io.tensorhold.client.internal.TransferFuture;
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.Slice;
 import io.tensorhold.proto.v1.BlocksGrpc;
@@ -17,9 +18,8 @@ import java.util.Map;
 import java.util.Set;
 import java.util.SortedSet;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Consumer;
@@ -59,8 +59,11 @@ public final class Session implements AutoCloseable {
   private final LongAdder pushedAsF32 = new LongAdder();
   private final LongAdder pulled = new LongAdder();
 
-  /** The model of its worker, until {@link #step} has warned of it; else 0. */
-  private final AtomicLong unwarnedModel = new AtomicLong();
+  private final StepCuts cuts = new StepCuts();
+  private final AtomicBoolean warnedOfRank = new AtomicBoolean();
+
+  /** The worker whose rank it holds; null: it has none. */
+  private volatile @Nullable Worker owner;
 
   private long closesBy;
 
@@ -95,9 +98,9 @@ public final class Session implements AutoCloseable {
     return ofWorker;
   }
 
-  /** Notes the model in which it holds a rank. */
-  void holdsRankIn(ModelHandle model) {
-    unwarnedModel.set(model.id());
+  /** Notes the worker whose rank it holds. */
+  void belongsTo(Worker worker) {
+    owner = worker;
   }
 
   /** Terms of the leaders whose memory holds what this session has pushed. */
@@ -157,14 +160,14 @@ public final class Session implements AutoCloseable {
   /**
    * A gradient of an asynchronous model: f32 of several tensors, encoded as {@link
    * #encodeGradients} says. Step and rank are informational, except on the session of a {@link
-   * Worker} of that model: there it is the rank's step of that number, which is applied once
-   * however often it is sent.
+   * Worker} of that model: there it is {@link Worker#step}, the rank's step of that number, which
+   * is applied once however often it is sent.
    *
    * @return ends when every shard has made the step
    */
   public CompletableFuture<PushResult> step(
       ModelHandle model, long step, int rank, Map<Parameter, @Nullable MemorySegment> values) {
-    return step(model, values, new Step(step, rank, null));
+    return step(model, step, rank, values, null);
   }
 
   /** The same, and brings the updated values back as f32 in the same round trip. */
@@ -174,18 +177,29 @@ public final class Session implements AutoCloseable {
       int rank,
       Map<Parameter, @Nullable MemorySegment> values,
       Map<Parameter, MemorySegment> updated) {
-    Step of = new Step(step, rank, new UpdatedValues(model, values.keySet(), updated, pulled));
-    return step(model, values, of);
+    return step(model, step, rank, values, updated);
   }
 
   private CompletableFuture<PushResult> step(
-      ModelHandle model, Map<Parameter, @Nullable MemorySegment> values, Step step) {
-    if (unwarnedModel.compareAndSet(model.id(), 0)) {
-      logger.warn(
-          "Session.step on a worker's session makes a step of its rank in model \"{}\", and further"
-              + " gradients of that number are dropped: use Worker.step, or another session",
-          model.name());
+      ModelHandle model,
+      long number,
+      int rank,
+      Map<Parameter, @Nullable MemorySegment> values,
+      @Nullable Map<Parameter, MemorySegment> updated) {
+    Worker worker = owner;
+    if (worker != null
+        && worker.model().id() == model.id()
+        && worker.rank() == rank
+        && number > 0) {
+      if (!warnedOfRank.getAndSet(true)) {
+        logger.warn(
+            "Session.step on a worker's session makes a step of its rank in model \"{}\", and further"
+                + " gradients of that number are dropped: use Worker.step, or another session",
+            model.name());
+      }
+      return workerStep(worker, model, number, values, List.of(), updated);
     }
+    Step step = new Step(number, rank, updatedValues(model, values, updated));
     return withMemory(
         memory -> {
           GradientEncoder.Attempt encoded = gradients.encode(0, values, memory);
@@ -197,6 +211,13 @@ public final class Session implements AutoCloseable {
           encoded.carriedBy(messages);
           return push(model, Operation.GRADIENT, blocks, messages, memory);
         });
+  }
+
+  private @Nullable UpdatedValues updatedValues(
+      ModelHandle model,
+      Map<Parameter, @Nullable MemorySegment> gradients,
+      @Nullable Map<Parameter, MemorySegment> updated) {
+    return updated == null ? null : new UpdatedValues(model, gradients.keySet(), updated, pulled);
   }
 
   /** Begins a step. If that throws, its memory is closed, which restores the residuals. */
@@ -242,10 +263,12 @@ public final class Session implements AutoCloseable {
   /**
    * A step of the worker that this session is.
    *
+   * @param model a handle of the worker's model, which knows when values were pulled through it
    * @param updated takes the values afterwards; null: they are not sent
    */
   CompletableFuture<PushResult> workerStep(
       Worker worker,
+      ModelHandle model,
       long number,
       Map<Parameter, @Nullable MemorySegment> gradients,
       List<RowGradients> rows,
@@ -256,18 +279,15 @@ public final class Session implements AutoCloseable {
         memory -> {
           Function<StepProgress.Attempt, CompletableFuture<PushResult>> send =
               attempt -> {
-                UpdatedValues values =
-                    updated == null
-                        ? null
-                        : new UpdatedValues(worker.model(), gradients.keySet(), updated, pulled);
+                UpdatedValues values = updatedValues(model, gradients, updated);
                 Step step = worker.describe(number, attempt, values);
                 var kept = values == null ? gradients : values.apartFromTargets(gradients);
-                return make(worker, step, kept, rows, memory);
+                return make(progress, model, step, kept, rows, memory);
               };
-          AtomicReference<Future<?>> told = new AtomicReference<>(new CompletableFuture<>());
+          AtomicReference<@Nullable TransferFuture<?>> told = new AtomicReference<>();
           CompletableFuture<PushResult> made =
               progress
-                  .make(number, memory, () -> told.get().isDone(), send)
+                  .make(number, memory, told::get, send)
                   .whenComplete(
                       (done, failure) -> {
                         if (failure == null) {
@@ -275,11 +295,11 @@ public final class Session implements AutoCloseable {
                             this.gradients.lacksAfter(number);
                           }
                           this.gradients.made(number);
+                          cuts.made(number);
                         }
                         sender.renewSteps(progress.afterGap());
                       });
-          CompletableFuture<PushResult> result =
-              sender.track(worker.explained(number, made), memory);
+          TransferFuture<PushResult> result = sender.track(worker.explained(number, made), memory);
           told.set(result);
           return result;
         });
@@ -287,12 +307,12 @@ public final class Session implements AutoCloseable {
 
   /** Sends a worker's step. */
   private CompletableFuture<PushResult> make(
-      Worker worker,
+      StepProgress progress,
+      ModelHandle model,
       Step step,
       Map<Parameter, @Nullable MemorySegment> values,
       List<RowGradients> rowValues,
       CallerMemory memory) {
-    ModelHandle model = worker.model();
     TensorholdException wrong = PushCheck.wrong(model, rowValues);
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
@@ -323,11 +343,13 @@ public final class Session implements AutoCloseable {
     if (wrong != null) {
       return CompletableFuture.failedFuture(wrong);
     }
+    boolean bsp = step.attempt() != null;
+    for (int shard : bsp ? List.<Integer>of() : cuts.add(step.step(), messages)) {
+      messages.add(ofBlocks.size(), BlockMessage.empty(model, shard, step, factors, memory));
+    }
     PushMessage.numberParts(messages, shards);
     count(messages);
     boolean twoPhases = TwoPhaseStep.needed(model);
-    boolean bsp = step.attempt() != null;
-    StepProgress progress = worker.progress();
     boolean afterCancelled = !bsp && progress.followsCancelled(step.step());
     // Rows and blocks take different streams: a step must not overtake the one before.
     return sender.step(
@@ -342,7 +364,7 @@ public final class Session implements AutoCloseable {
           }
           return bsp || model.tables().isEmpty()
               ? submitStep(messages, bsp && model.checkpointed())
-              : submitOwnStep(messages, ofBlocks.size());
+              : submitOwnStep(messages, messages.size() - rows.size());
         });
   }
 
@@ -494,6 +516,10 @@ public final class Session implements AutoCloseable {
     sender.await();
     TensorholdException failure = sender.takeFirstFailure();
     if (failure != null) {
+      Worker worker = owner;
+      if (worker != null) {
+        worker.progress().reported();
+      }
       throw failure;
     }
   }

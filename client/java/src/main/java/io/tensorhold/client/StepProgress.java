@@ -1,15 +1,17 @@
 package io.tensorhold.client;
 
 import io.tensorhold.client.internal.CallerMemory;
+import io.tensorhold.client.internal.TransferFuture;
+import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -22,7 +24,7 @@ final class StepProgress {
   final class Attempt {
     private final long number;
     private final CallerMemory memory;
-    private final BooleanSupplier reported;
+    private final Supplier<@Nullable TransferFuture<?>> told;
 
     /** Its position among all attempts of the worker. */
     private final long position = ++attempts;
@@ -34,9 +36,9 @@ final class StepProgress {
     private @Nullable Consumer<Throwable> messages;
     private @Nullable Throwable givenUp;
 
-    private Attempt(long number, CallerMemory memory, BooleanSupplier reported) {
+    private Attempt(long number, CallerMemory memory, Supplier<@Nullable TransferFuture<?>> told) {
       this.number = number;
-      this.reported = reported;
+      this.told = told;
       this.memory = memory;
       this.repetition =
           number > sent
@@ -96,10 +98,13 @@ final class StepProgress {
                     .formatted(number, known.getMessage()));
         List<Attempt> ahead;
         synchronized (StepProgress.this) {
-          if (givenUp == null && underWay.contains(this) && !memory.closed()) {
-            unreported.put(this, last);
-          }
           ahead = ahead();
+          if (givenUp == null && underWay.contains(this) && !memory.closed()) {
+            Failure failure = new Failure(last, known.reason().equals("STEP_FAILED"));
+            failure.attempts.add(this);
+            failure.attempts.addAll(ahead);
+            unreported.put(this, failure);
+          }
         }
         ahead.reversed().forEach(other -> other.giveUp(last));
       }
@@ -129,13 +134,41 @@ final class StepProgress {
     }
   }
 
+  /** The failure of an attempt, and those that are cancelled because of it. */
+  private static final class Failure {
+    /** A caller that has looked at none of so many futures is taken never to look. */
+    private static final int MOST_UNSEEN = 256;
+
+    final Throwable ofLater;
+    final List<Attempt> attempts = new ArrayList<>();
+
+    /** Whether another rank's clock has caused it, so that no check before a step can find it. */
+    private final boolean timed;
+
+    Failure(Throwable ofLater, boolean timed) {
+      this.ofLater = ofLater;
+      this.timed = timed;
+    }
+
+    boolean isReported() {
+      if (!timed) {
+        TransferFuture<?> own = attempts.getFirst().told.get();
+        return own != null && own.isDone();
+      }
+      return attempts.size() > MOST_UNSEEN
+          || attempts.stream()
+              .map(one -> one.told.get())
+              .anyMatch(told -> told != null && told.isDone() && told.seen());
+    }
+  }
+
   private final Set<Attempt> underWay = new LinkedHashSet<>();
 
   /**
-   * Attempts that have failed before their caller can know, and what ends later steps meanwhile:
-   * these are still sent ahead, and don't mean that the worker goes on.
+   * Attempts that have failed without their caller knowing. Later steps end meanwhile: they are
+   * still sent ahead, and don't mean that the worker goes on.
    */
-  private final Map<Attempt, Throwable> unreported = new LinkedHashMap<>();
+  private final Map<Attempt, Failure> unreported = new LinkedHashMap<>();
 
   private long attempts;
 
@@ -152,19 +185,23 @@ final class StepProgress {
    * Does the work of a step.
    *
    * @param memory of its gradients, which the caller takes back when it cancels the step
-   * @param reported whether the caller's future has ended
+   * @param told the caller's future; null until it has one
    */
   CompletableFuture<PushResult> make(
       long number,
       CallerMemory memory,
-      BooleanSupplier reported,
+      Supplier<@Nullable TransferFuture<?>> told,
       Function<Attempt, CompletableFuture<PushResult>> work) {
     cancelled(number).forEach(former -> former.giveUp(PushStream.cancelled()));
     Attempt attempt;
     synchronized (this) {
-      attempt = new Attempt(number, memory, reported);
-      unreported.keySet().removeIf(one -> one.number >= number || one.reported.getAsBoolean());
-      attempt.givenUp = unreported.values().stream().findFirst().orElse(null);
+      attempt = new Attempt(number, memory, told);
+      unreported
+          .entrySet()
+          .removeIf(one -> one.getKey().number >= number || one.getValue().isReported());
+      attempt.givenUp =
+          unreported.values().stream().map(one -> one.ofLater).findFirst().orElse(null);
+      unreported.values().forEach(failure -> failure.attempts.add(attempt));
       underWay.forEach(earlier -> earlier.precede(attempt));
       underWay.add(attempt);
     }
@@ -179,6 +216,11 @@ final class StepProgress {
       throw e;
     }
     return result.whenComplete((done, failure) -> ended(attempt, failure));
+  }
+
+  /** Notes that the caller was told of the failures so far. */
+  synchronized void reported() {
+    unreported.clear();
   }
 
   private synchronized boolean isAwaited(long number) {

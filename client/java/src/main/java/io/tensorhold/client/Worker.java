@@ -136,7 +136,6 @@ public final class Worker implements AutoCloseable {
     try {
       Map<Integer, ClaimRankResponse> claimed = claim(cluster, model, joined);
       Session session = sessions.apply(joined.getSession());
-      session.holdsRankIn(model);
       warnOfClippedWeights(model.model().getSpec());
       warnOfLostPushes(cluster, model, claimed);
       claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
@@ -146,6 +145,7 @@ public final class Worker implements AutoCloseable {
               TwoPhaseStep.lastPast(model, claimed.values()));
       warnOfMissedSteps(model, joined, lastStep);
       Worker worker = new Worker(cluster, model, joined, heartbeat, session, lastStep);
+      session.belongsTo(worker);
       session.gradients().made(worker.isOfAnotherModel(lastStep) ? 0 : lastStep);
       return worker;
     } catch (RuntimeException | Error e) {
@@ -377,9 +377,10 @@ public final class Worker implements AutoCloseable {
    *
    * <p>A worker may send steps before the one in front of them has ended. If that fails, for
    * whatever reason but STEP_CLOSED, those of a BSP model fail too (CANCELLED): send it again, or
-   * go on with the next. A step that is sent after the failure goes on without the failed one. The
-   * client refuses some steps at once, such as those with a NaN: check a step's future before
-   * sending the next.
+   * go on with the next. A step that is sent after the failure goes on without the failed one;
+   * after STEP_FAILED, only once the caller has seen that or such a cancellation, by a future or
+   * {@link Session#flush}. The client refuses some steps at once, such as those with a NaN: check a
+   * step's future before sending the next.
    *
    * @param step the worker's clock: {@link #lastStep} + 1, and so on
    * @return ends when every shard has applied the step and the model's consistency lets this worker
@@ -407,7 +408,7 @@ public final class Worker implements AutoCloseable {
    */
   public CompletableFuture<PushResult> step(
       long step, Map<Parameter, @Nullable MemorySegment> gradients, List<RowGradients> rows) {
-    return session.workerStep(this, step, gradients, rows, null);
+    return session.workerStep(this, model, step, gradients, rows, null);
   }
 
   /**
@@ -427,7 +428,7 @@ public final class Worker implements AutoCloseable {
       Map<Parameter, @Nullable MemorySegment> gradients,
       List<RowGradients> rows,
       Map<Parameter, MemorySegment> updated) {
-    return session.workerStep(this, step, gradients, rows, updated);
+    return session.workerStep(this, model, step, gradients, rows, updated);
   }
 
   /** Adds to a step that timed out which ranks it waits for. */
