@@ -62,6 +62,7 @@ def test_step_that_is_replaced_with_gradients_is_refused_for_good(client, name, 
         gradient = {"a": np.array([1, 0], "f4")}
         replaced = worker.begin(plan)
         worker.send(replaced, 0, gradient)
+        until(lambda: clip_norm or replaced.progress > 1)  # the bucket is answered
         successor = worker.begin(plan)
         with pytest.raises(tensorhold.InvalidError, match="given up"):
             worker.finish(replaced)
