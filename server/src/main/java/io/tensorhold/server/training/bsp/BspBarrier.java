@@ -146,6 +146,11 @@ public final class BspBarrier implements GradientBuffer.Holder {
     return steps.giveBack(payload, answered);
   }
 
+  @Override
+  public synchronized boolean isAnswered(RefCountedMemory payload) {
+    return steps.isAnswered(payload);
+  }
+
   /** Refuses a push, and frees its payload if that is held. */
   private void refuse(ClientPush push, Throwable why) {
     push.done().completeExceptionally(why);
@@ -211,7 +216,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
       arrival.firstCame = arrival.since;
     }
     former.answerBeside(push);
-    buffer.waits(former);
+    buffer.changed(List.of(former));
     proceed(step, List.of(arrival), push.ofStep().factors());
     return true;
   }
@@ -397,8 +402,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
       steps.removeIfEmpty(step);
     }
     failed.forEach((arrival, why) -> refuse(arrival.push, why));
-    buffer.measured(pushes(measured.keySet()));
     measured.forEach((arrival, sums) -> arrival.push.done().complete(sums));
+    buffer.changed(pushes(measured.keySet()));
     buffer.release(pushes(nonFinite));
     batches.forEach(this::send);
   }

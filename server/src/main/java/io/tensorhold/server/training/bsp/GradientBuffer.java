@@ -82,6 +82,9 @@ public final class GradientBuffer {
      */
     @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered);
 
+    /** Whether the push of a payload waits here with an answer, as its latest retry. */
+    boolean isAnswered(RefCountedMemory payload);
+
     /** The next block that the push of a payload waits for; null if there is none. */
     @Nullable BlockKey awaited(RefCountedMemory payload);
   }
@@ -456,31 +459,37 @@ public final class GradientBuffer {
     measuredHeap += sign * push.heap.ownBytes();
   }
 
-  /** Notes that a push was sent again, and waits for the others. */
-  synchronized void waits(ClientPush push) {
-    SendPosition place = places.get(payload(push));
-    if (place != null && measured.remove(place)) {
-      waiting.add(place);
-      countMeasured(held.get(place), -1);
-    }
-  }
-
-  /** Notes that the norms of pushes are answered: their memory is free for others from now on. */
-  void measured(List<ClientPush> pushes) {
+  /**
+   * Notes that pushes were answered with norms, which frees their memory for others, or were sent
+   * again and wait. Both may happen at once, so their holders are asked which came last.
+   */
+  void changed(List<ClientPush> pushes) {
     if (pushes.isEmpty()) {
       return;
     }
+    boolean freed = false;
     synchronized (this) {
       for (ClientPush push : pushes) {
         SendPosition place = places.get(payload(push));
-        if (place != null && waiting.remove(place)) {
+        if (place == null) {
+          continue;
+        }
+        Held one = held.get(place);
+        boolean answered = one.holder.isAnswered(one.payload);
+        if (answered && waiting.remove(place)) {
           progressed.put(place.model(), nanos.getAsLong());
           measured.add(place);
-          countMeasured(held.get(place), 1);
+          countMeasured(one, 1);
+          freed = true;
+        } else if (!answered && measured.remove(place)) {
+          waiting.add(place);
+          countMeasured(one, -1);
         }
       }
     }
-    sendAgain();
+    if (freed) {
+      sendAgain();
+    }
   }
 
   private Refusal full(long bytes) {

@@ -235,6 +235,17 @@ final class WaitingSteps {
     return null;
   }
 
+  /** Whether the push of a payload has its answer; see {@link GradientBuffer.Holder}. */
+  boolean isAnswered(RefCountedMemory payload) {
+    for (BspStep step : steps.values()) {
+      Arrival arrival = step.arrivals.holding(payload);
+      if (arrival != null) {
+        return arrival.push.done().isDone();
+      }
+    }
+    return false;
+  }
+
   /** Removes a push that is not under way; see {@link GradientBuffer.Holder}. */
   @Nullable ClientPush giveBack(RefCountedMemory payload, boolean answered) {
     for (BspStep step : steps.values()) {

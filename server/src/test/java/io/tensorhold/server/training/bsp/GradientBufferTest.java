@@ -53,6 +53,11 @@ class GradientBufferTest implements GradientBuffer.Holder {
     return null;
   }
 
+  @Override
+  public boolean isAnswered(RefCountedMemory payload) {
+    return false;
+  }
+
   private ClientPush send(int block) {
     RefCountedMemory memory = RefCountedMemory.allocate(0, BYTES);
     memory.content().fill((byte) 0);

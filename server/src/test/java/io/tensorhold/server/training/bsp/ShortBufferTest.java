@@ -25,6 +25,9 @@ import io.tensorhold.server.training.ClientPushes;
 import io.tensorhold.server.training.SimulatedShard;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.StepNeeds;
+import java.lang.management.LockInfo;
+import java.lang.management.ManagementFactory;
+import java.lang.management.ThreadInfo;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -32,6 +35,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.IntFunction;
 import java.util.function.IntPredicate;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.AfterEach;
@@ -182,6 +187,41 @@ class ShortBufferTest {
       assertThat(buffer.taken()).isZero();
     }
     assertThat(waitedForMemory).as("the status has named the buffer").isTrue();
+  }
+
+  @Test
+  void retryThatAnotherThreadAnswersAtOnceYieldsItsMemory() throws InterruptedException {
+    ClientPushes pushes = new ClientPushes(SPEC, TENSOR, new StepNeeds(true, false));
+    IntFunction<List<Sent>> ofPart =
+        part -> {
+          List<Integer> blocks = IntStream.range(4 * part, 4 * part + 4).boxed().toList();
+          return IntStream.range(0, RANKS)
+              .mapToObj(rank -> new Sent(1, new Message(rank, part, 3, part), blocks))
+              .toList();
+        };
+    List<Sent> first = ofPart.apply(0);
+    exchange(pushes, first, _ -> true, false);
+
+    List<CompletableFuture<PushAck>> again = new CopyOnWriteArrayList<>();
+    Thread retry = new Thread(() -> again.add(push(pushes, first.getFirst(), false)));
+    Object monitor = buffer;
+    synchronized (monitor) { // the retry has taken its push's place, and the buffer does not know
+      retry.start();
+      while (retry.isAlive() && !isBlockedBy(retry, monitor)) {
+        Thread.onSpinWait();
+      }
+      barrier.sweep();
+    }
+    retry.join();
+
+    assertThat(again).singleElement().matches(CompletableFuture::isDone);
+    exchange(pushes, ofPart.apply(1), _ -> true, false);
+  }
+
+  private static boolean isBlockedBy(Thread thread, Object monitor) {
+    ThreadInfo info = ManagementFactory.getThreadMXBean().getThreadInfo(thread.threadId());
+    LockInfo lock = info == null ? null : info.getLockInfo();
+    return lock != null && lock.getIdentityHashCode() == System.identityHashCode(monitor);
   }
 
   @Test
