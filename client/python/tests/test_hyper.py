@@ -125,6 +125,21 @@ def test_a_model_is_given_other_hyper_parameters(client, name) -> None:
     assert (values["bias"] == -3 - 3 * 1.5).all()
 
 
+@pytest.mark.parametrize("own", [None, Optimizer("sparse_adam", {"lr": 2})])
+def test_a_fork_has_an_option_only_where_it_was_set(client, name, own) -> None:
+    tables = {"a": TableSpec(1, "zeros"), "b": TableSpec(1, "zeros", optimizer=own)}
+    client.create_model(name, tables, optimizer="sparse_adam")
+    client.versions(name).seal("v")
+    client.set_optimizer(name, {"a": {"step": 7}})
+    rows = []
+    for model in client.versions(name).fork("v", f"{name} fork"), client.model(name):
+        with client.join(model) as worker:
+            worker.step({}, dict.fromkeys(tables, ([1], np.ones((1, 1), "f4"))))
+        rows.append([client.pull_rows(model.table(one), [1]).item() for one in tables])
+    assert rows[0] == rows[1]
+    assert rows[0][1] == pytest.approx(-2 if own else -1e-3, rel=1e-3)  # a first step of Adam
+
+
 def test_the_schedule_of_a_table_counts_the_models_steps(client, name) -> None:
     halves = {"size": 1, "gamma": 0.5, "model_steps": 1}
     sgd = Optimizer("sgd", {"lr": 1}, schedule="step", schedule_hyper=halves)

@@ -371,7 +371,7 @@ public final class ModelHyper {
     for (int i = 0; i < created.size(); i++) {
       if (differs(i, shared)) {
         OptimizerSpec before = optimizer(spec, i);
-        Map<String, Double> own = changes.get(i);
+        Map<String, Double> own = described(i, shared);
         OptimizerSpec changed =
             made.computeIfAbsent(own + OptimizerCheck.key(before), _ -> with(before, own));
         applied.setParameters(i, spec.getParameters(i).toBuilder().setOptimizer(changed).build());
@@ -392,7 +392,7 @@ public final class ModelHyper {
       if (differs(i, shared)) {
         ParameterSpec before = spec.getParameters(i);
         ParameterSpec changed =
-            before.toBuilder().setOptimizer(with(optimizer(spec, i), changes.get(i))).build();
+            before.toBuilder().setOptimizer(with(optimizer(spec, i), described(i, shared))).build();
         bytes +=
             CodedOutputStream.computeMessageSizeNoTag(changed)
                 - CodedOutputStream.computeMessageSizeNoTag(before);
@@ -415,7 +415,22 @@ public final class ModelHyper {
   private boolean differs(int parameter, Map<String, Double> shared) {
     boolean own = spec.getParameters(parameter).hasOptimizer();
     return created.get(parameter).isPresent()
-        && !changes.get(parameter).equals(own ? Map.of() : shared);
+        && !(own ? described(parameter, shared).isEmpty() : changes.get(parameter).equals(shared));
+  }
+
+  /**
+   * The changes of a parameter, and its options that are off while the model's optimizer has them:
+   * without an entry it would inherit them when a model is created.
+   */
+  private Map<String, Double> described(int parameter, Map<String, Double> shared) {
+    OptimizerSpec before = optimizer(spec, parameter);
+    Map<String, Double> described = new TreeMap<>(changes.get(parameter));
+    if (before.getKind().equals(spec.getOptimizer().getKind())) {
+      shared.keySet().stream()
+          .filter(name -> !before.containsHyper(name))
+          .forEach(name -> described.putIfAbsent(name, value(parameter, name)));
+    }
+    return described;
   }
 
   private static OptimizerSpec with(OptimizerSpec optimizer, Map<String, Double> changes) {
