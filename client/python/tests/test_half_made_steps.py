@@ -46,6 +46,20 @@ def counts(client: tensorhold.Client, name: str) -> list[float]:
     return [float(values[one][0]) for one in NAMES]
 
 
+def test_a_seal_that_runs_out_of_time_names_the_open_step(server, name):
+    """Each attempt waits 10 s for the step, and the deadline cuts the last one short."""
+    with tensorhold.connect(server.address) as client:
+        tensors = dict.fromkeys(NAMES, (4,))
+        model = client.create_model(name, tensors, optimizer="sgd", consistency="bsp", workers=1)
+        worker = client.join(model, 0)
+        step = worker.begin(worker.plan([[model[NAMES[0]]], [model[NAMES[1]]]]))
+        worker.send(step, 0, counting(NAMES[:1]))
+        until(lambda: counts(client, name)[0])
+        with pytest.raises(tensorhold.TensorholdError, match="step 1 has begun"):
+            client.versions(name).seal("v")
+        assert "step 1 has begun" in server.refusal("seal", name, "w", "--timeout=20")
+
+
 def test_a_clipped_job_goes_on_that_left_out_a_step_and_died_in_the_next(client, name, monkeypatch):
     sgd = Optimizer("sgd", {"lr": 1}, clip_norm=1e9)
     shapes = dict.fromkeys(NAMES, (4,))

@@ -266,6 +266,7 @@ class Cluster:
         attempts = Attempts(self)
         named: str | None = None
         allowed = seconds
+        said = ""  # by a leader that asked for another attempt
         while True:
             address = named or leader()
             try:
@@ -287,6 +288,9 @@ class Cluster:
             except TensorholdError as failure:
                 if isinstance(failure, DeadlineError):
                     allowed *= 2  # it still leads, and might never answer within that time
+                    failure = error(failure.reason, failure.args[0] + said)
+                else:
+                    said = f"; the attempt before: {failure.args[0]}"
                 # Follow the leader that NOT_LEADER names at once, but only one such hint in a row.
                 refused = failure.retryable and named is None
                 named = failure.details.get("leader") if refused else None

@@ -467,6 +467,7 @@ final class ClusterConnection implements AutoCloseable {
     ClusterMap known = map();
     String next = CachedMap.address(known, leaderId.apply(known));
     boolean hinted = false;
+    String said = null;
     for (int attempt = 0; ; attempt++) {
       TensorholdException failure =
           new TensorholdException("UNAVAILABLE", what + " has no leader now");
@@ -475,6 +476,13 @@ final class ClusterConnection implements AutoCloseable {
           return call.apply(channel.apply(server(next)));
         } catch (RuntimeException e) {
           failure = TensorholdException.of(e);
+          if (Status.fromThrowable(e).getCode() != Status.Code.DEADLINE_EXCEEDED) {
+            said = failure.getMessage();
+          } else if (said != null) { // it was cut short, and knows less
+            failure =
+                new TensorholdException(
+                    failure.reason(), failure.getMessage() + "; the attempt before: " + said);
+          }
         }
       }
       if (!failure.retryable() && !failure.reason().equals("DEADLINE_EXCEEDED")) {
