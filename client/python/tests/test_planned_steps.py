@@ -72,6 +72,16 @@ def test_step_that_is_replaced_with_gradients_is_refused_for_good(client, name, 
     assert client.pull(name)["a"].tolist() == [-6, -3]
 
 
+def test_step_that_is_replaced_with_rows_is_refused_too(client, name):
+    client.create_model(name, {"t": tensorhold.TableSpec(4)}, optimizer=SGD)
+    with client.join(name, 0) as worker:
+        replaced = worker.begin(worker.plan([]))
+        replaced.add_rows({"t": ([1], ONES[None])})
+        worker.begin(worker.plan([]))
+        with pytest.raises(tensorhold.InvalidError, match="given up"):
+            worker.finish(replaced)
+
+
 def test_replaced_step_leaves_no_residual(client, name):
     client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=1)
     with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.5)) as worker:

@@ -183,7 +183,7 @@ class StepCore:
         self._open: list[training_pb2.OpenStep] = []
         """What shards had applied of it when it was withdrawn, also of unanswered messages."""
         self._given_up = False
-        """Whether its worker has broken it off when it had encoded gradients."""
+        """Whether it was broken off with gradients. The residuals of those are gone."""
         self._told_partial = False
         self._to_repeat = False
         """Whether it was refused for a damaged block; the program mends that, and repeats it."""

@@ -297,7 +297,7 @@ class WorkerCore:
             await begun.stop()
             if begun.taken:
                 await self._join_again()
-            begun._given_up = bool(begun._buckets)  # its residuals are gone from here on
+            begun._given_up = bool(begun._buckets or begun._rows)
             self.encoder._count(begun._applied_blocks())
             if repeats and begun.number == self.last_step:
                 self.last_step -= 1
