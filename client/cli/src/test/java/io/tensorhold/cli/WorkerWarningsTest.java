@@ -2,14 +2,17 @@ package io.tensorhold.cli;
 
 import static io.tensorhold.cli.Logged.warnings;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.tensorhold.client.ModelHandle;
 import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import java.lang.foreign.MemorySegment;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -62,6 +65,26 @@ class WorkerWarningsTest {
       }
     }
     assertThat(client.pullFloats(model.parameter("w"))).containsExactly(-2);
+  }
+
+  @ParameterizedTest
+  @ValueSource(booleans = {false, true})
+  void stepAfterOneThatWaitedInVain(boolean flushed) {
+    NewModel spec = new NewModel("in vain " + flushed).tensor("w", 1).optimizer("sgd", Map.of());
+    spec.bsp(2).spec().setOnStraggler(StragglerPolicy.FAIL).setStragglerTimeoutMs(100);
+    ModelHandle model = client.create(spec);
+    var ones = Map.of(model.parameter("w"), MemorySegment.ofArray(new float[] {1}));
+    Worker worker = client.joinModel(model.name(), 0, 2);
+    try {
+      CompletableFuture<?> first = worker.step(1, ones);
+      Replicas.until("the failure", first::isDone);
+      CompletableFuture<?> ahead = worker.step(2, ones);
+      assertThatThrownBy(flushed ? worker.session()::flush : ahead::join)
+          .hasMessageContaining(flushed ? "lacks rank 1" : "which is before this one");
+      assertThat(warnings(Worker.class, () -> worker.step(2, ones).cancel(true))).isOne();
+    } finally {
+      worker.abandon();
+    }
   }
 
   @Test

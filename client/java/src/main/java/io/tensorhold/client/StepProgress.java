@@ -13,6 +13,8 @@ import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The steps of a worker that are under way, and whether the last one has failed. Thread-safe.
@@ -20,6 +22,8 @@ import org.jspecify.annotations.Nullable;
  * <p>Each step passes through {@link #make}, and has failed unless it ends well.
  */
 final class StepProgress {
+  private static final Logger logger = LoggerFactory.getLogger(Worker.class);
+
   /** One attempt at a step. The monitor of its progress guards it. */
   final class Attempt {
     private final long number;
@@ -141,6 +145,7 @@ final class StepProgress {
 
     final Throwable ofLater;
     final List<Attempt> attempts = new ArrayList<>();
+    boolean flushed;
 
     /** Whether another rank's clock has caused it, so that no check before a step can find it. */
     private final boolean timed;
@@ -150,7 +155,19 @@ final class StepProgress {
       this.timed = timed;
     }
 
-    boolean isReported() {
+    /** Whether a later step goes on without the failed one. A stage may have seen it in vain. */
+    boolean isLeftFor(long later) {
+      boolean reported = flushed || isReported();
+      if (reported && timed) {
+        logger.warn(
+            "step {} has failed, and step {} is sent instead: other ranks make it without this one. To repeat it, wait for its future before the next step",
+            attempts.getFirst().number,
+            later);
+      }
+      return reported;
+    }
+
+    private boolean isReported() {
       if (!timed) {
         TransferFuture<?> own = attempts.getFirst().told.get();
         return own != null && own.isDone();
@@ -196,9 +213,8 @@ final class StepProgress {
     Attempt attempt;
     synchronized (this) {
       attempt = new Attempt(number, memory, told);
-      unreported
-          .entrySet()
-          .removeIf(one -> one.getKey().number >= number || one.getValue().isReported());
+      unreported.keySet().removeIf(one -> one.number >= number);
+      unreported.values().removeIf(failure -> failure.isLeftFor(number));
       attempt.givenUp =
           unreported.values().stream().map(one -> one.ofLater).findFirst().orElse(null);
       unreported.values().forEach(failure -> failure.attempts.add(attempt));
@@ -220,7 +236,7 @@ final class StepProgress {
 
   /** Notes that the caller was told of the failures so far. */
   synchronized void reported() {
-    unreported.clear();
+    unreported.values().forEach(failure -> failure.flushed = true);
   }
 
   private synchronized boolean isAwaited(long number) {

@@ -378,9 +378,9 @@ public final class Worker implements AutoCloseable {
    * <p>A worker may send steps before the one in front of them has ended. If that fails, for
    * whatever reason but STEP_CLOSED, those of a BSP model fail too (CANCELLED): send it again, or
    * go on with the next. A step that is sent after the failure goes on without the failed one;
-   * after STEP_FAILED, only once the caller has seen that or such a cancellation, by a future or
-   * {@link Session#flush}. The client refuses some steps at once, such as those with a NaN: check a
-   * step's future before sending the next.
+   * after STEP_FAILED, only once the caller has seen that or such a cancellation, by a future, any
+   * stage that depends on it, or {@link Session#flush}; a warning says so. The client refuses some
+   * steps at once, such as those with a NaN: check a step's future before sending the next.
    *
    * @param step the worker's clock: {@link #lastStep} + 1, and so on
    * @return ends when every shard has applied the step and the model's consistency lets this worker
