@@ -17,8 +17,7 @@ record ClusterCreation(
     RaftNode raft,
     CatalogReplica catalog,
     List<ShardReplica> shards,
-    GroupLogs logs,
-    ReplicaRepair repair) {
+    GroupLogs logs) {
   private static final Logger log = LoggerFactory.getLogger(ClusterCreation.class);
 
   void run(int replication, ClusterSecret secret) throws IOException {
@@ -83,9 +82,10 @@ record ClusterCreation(
 
   /** Creates the shards that are not here, empty. */
   private void createShards() throws IOException {
-    repair.create();
+    ReplicaOpener opener = new ReplicaOpener(raft, logs, shards);
+    opener.create();
     for (ShardReplica shard : shards) {
-      if (repair.isNew(shard)) {
+      if (opener.isNew(shard)) {
         raft.groups().create(shard.group(), me);
       }
     }

@@ -248,7 +248,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       logs.requireSegments(shard.group(), "shard " + shard.shard(), me.getId());
       logs.requireReplica(shard.group(), shard.shard(), me.getId());
     }
-    repair.inspect();
+    new ReplicaOpener(raft, logs, shards).inspect();
     reopener.inspect();
     raft.start();
     repair.start();
@@ -294,8 +294,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
    * @param secret what this server knows of the cluster's secret; it says which level it accepts
    */
   public void createCluster(int replication, ClusterSecret secret) throws IOException {
-    new ClusterCreation(clusterId, me, raft, catalog, shards, logs, repair)
-        .run(replication, secret);
+    new ClusterCreation(clusterId, me, raft, catalog, shards, logs).run(replication, secret);
   }
 
   /**

@@ -3,26 +3,21 @@ package io.tensorhold.server.raft;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.raft.log.GroupLogs;
 import io.tensorhold.server.raft.log.MembershipFile;
-import io.tensorhold.server.raft.log.PayloadRecovery;
 import io.tensorhold.server.raft.snapshot.ReplicaCondition;
 import io.tensorhold.server.raft.snapshot.SnapshotFetcher;
 import io.tensorhold.server.raft.statemachine.ShardStateMachine;
 import io.tensorhold.server.store.StoreException;
 import java.io.IOException;
-import java.nio.file.Files;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
-import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
@@ -69,6 +64,7 @@ final class ReplicaRepair implements AutoCloseable {
   private final RaftNode raft;
   private final GroupLogs logs;
   private final List<ShardReplica> shards;
+  private final ReplicaOpener opener;
   private final SnapshotFetcher fetcher;
   private final CatalogReplica catalog;
   private final BooleanSupplier diskFull;
@@ -102,156 +98,10 @@ final class ReplicaRepair implements AutoCloseable {
     this.raft = raft;
     this.logs = logs;
     this.shards = shards;
+    this.opener = new ReplicaOpener(raft, logs, shards);
     this.fetcher = fetcher;
     this.catalog = catalog;
     this.diskFull = diskFull;
-  }
-
-  /**
-   * Opens the databases before the server starts, all at once, and quarantines the logs of damaged
-   * ones.
-   */
-  void inspect() throws IOException {
-    Queue<ShardReplica> withoutSpace = new ConcurrentLinkedQueue<>();
-    forAll(
-        shard -> {
-          try {
-            inspect(shard);
-          } catch (IOException e) {
-            if (!StoreException.saysNoSpace(String.valueOf(e.getMessage()))) {
-              throw e;
-            }
-            withoutSpace.add(shard);
-          }
-        });
-    for (ShardReplica shard : withoutSpace) { // others have deleted what a kill had left of theirs
-      inspect(shard);
-    }
-  }
-
-  /** Creates the databases of shards that this server does not hold yet, all at once. */
-  void create() throws IOException {
-    forAll(
-        shard -> {
-          if (isNew(shard)) {
-            var _ = shard.stateMachine().inspect(-1);
-          }
-        });
-  }
-
-  /** Whether a shard has yet to be created here; not one that is being restarted or repaired. */
-  boolean isNew(ShardReplica shard) {
-    return !logs.exists(shard.group()) && !raft.holds(shard.group()) && !isDamaged(shard);
-  }
-
-  /** Work on a shard. */
-  private interface Work {
-    void on(ShardReplica shard) throws IOException;
-  }
-
-  private void forAll(Work work) throws IOException {
-    List<Future<?>> opened = new ArrayList<>();
-    try (ExecutorService all = Executors.newVirtualThreadPerTaskExecutor()) {
-      for (ShardReplica shard : shards) {
-        opened.add(
-            all.submit(
-                () -> {
-                  work.on(shard);
-                  return null;
-                }));
-      }
-    }
-    for (Future<?> one : opened) {
-      if (one.state() == Future.State.FAILED) {
-        Throwable failure = one.exceptionNow();
-        if (failure instanceof RuntimeException known) {
-          throw known;
-        }
-        throw failure instanceof IOException known ? known : new IOException(failure);
-      }
-    }
-  }
-
-  private void inspect(ShardReplica shard) throws IOException {
-    ShardStateMachine machine = shard.stateMachine();
-    if (!logs.isQuarantined(shard.group())) {
-      if (logs.exists(shard.group())) {
-        openAtStart(machine, shard);
-      }
-    } else if (!mayOpenAgain(shard)) {
-      machine.markDamaged("an earlier process of this server found it damaged");
-    } else {
-      openAgain(machine, shard);
-    }
-  }
-
-  /**
-   * Whether a quarantined replica could not be opened or is the only one, and its log tells where
-   * the database has to end. Its files may be back, as on a disk that was not mounted, and there
-   * may be nobody to repair it.
-   */
-  private boolean mayOpenAgain(ShardReplica shard) throws IOException {
-    return (Files.exists(logs.of(shard.group()).unopened()) || isOnlyReplica(shard))
-        && logs.hasSegments(shard.group());
-  }
-
-  /**
-   * A part that can't be read would end each start before it has lasted long enough for a repair.
-   */
-  private void openAtStart(ShardStateMachine machine, ShardReplica shard) throws IOException {
-    try {
-      var _ = open(machine, shard);
-    } catch (IOException e) {
-      String what = String.valueOf(e.getMessage());
-      if (!StoreException.saysUnreadable(what) || isOnlyReplica(shard)) {
-        throw e;
-      }
-      machine.markDamaged(what);
-      logs.quarantineUnopened(shard.group());
-    }
-  }
-
-  private boolean isOnlyReplica(ShardReplica shard) throws IOException {
-    MembershipFile members = MembershipFile.last(logs.of(shard.group()));
-    return members != null && members.hasOnly(raft.self().toString());
-  }
-
-  /** Releases a quarantined replica that can be opened. One with others can wait for its repair. */
-  private void openAgain(ShardStateMachine machine, ShardReplica shard) throws IOException {
-    try {
-      if (open(machine, shard)) {
-        logs.release(shard.group());
-      }
-    } catch (IOException e) {
-      if (isOnlyReplica(shard)) {
-        throw e;
-      }
-      machine.markDamaged("it still can't be opened (%s)".formatted(e.getMessage()));
-    }
-  }
-
-  /** Opens a database, and makes the log fit it; false if it is damaged. */
-  private boolean open(ShardStateMachine machine, ShardReplica shard) throws IOException {
-    try {
-      TermIndex database = machine.inspect(logs.firstIndex(shard.group()));
-      logs.fitTo(shard.group(), database);
-      MembershipFile.adoptKept(logs.of(shard.group()));
-      PayloadRecovery.run(logs.of(shard.group()), database.getIndex());
-      TermIndex ahead = machine.ahead();
-      if (ahead != null) {
-        logs.extend(shard.group(), database.getIndex(), ahead, raft.self().toString());
-      }
-      return true;
-    } catch (StoreException e) {
-      if (!e.damage()) {
-        throw new IOException(e.getMessage(), e);
-      }
-      machine.markDamaged(String.valueOf(e.getMessage()));
-      if (!logs.isQuarantined(shard.group())) {
-        logs.quarantineUnopened(shard.group());
-      }
-      return false;
-    }
   }
 
   /** Starts to look for damage periodically. */
@@ -467,7 +317,7 @@ final class ReplicaRepair implements AutoCloseable {
       return;
     }
     List<String> peers = peersOf(shard);
-    if (peers.isEmpty() && shard.stateMachine().state() != null && isOnlyReplica(shard)) {
+    if (peers.isEmpty() && shard.stateMachine().state() != null && opener.isOnlyReplica(shard)) {
       log.warn("shard {} has no other replica any more, and serves what is intact", shard.shard());
       stop(shard);
       resume(shard);
@@ -541,7 +391,7 @@ final class ReplicaRepair implements AutoCloseable {
     ShardStateMachine machine = shard.newStateMachine();
     stopped.add(shard);
     try {
-      if (open(machine, shard) && logs.isQuarantined(shard.group())) {
+      if (opener.open(machine, shard) && logs.isQuarantined(shard.group())) {
         logs.release(shard.group());
       }
     } catch (IOException | RuntimeException e) {
