@@ -388,7 +388,7 @@ def test_a_rank_finishes_whose_last_step_was_interrupted_when_it_was_made(client
         patch.setattr(Started, "result", interrupted)
         with pytest.raises(KeyboardInterrupt):
             worker.step(ones)
-    assert (worker.last_step, worker.core._has_finished) == (1, True)
+    assert (worker.last_step, worker.core._departure.has_finished) == (1, True)
 
 
 def test_an_embedding_runs_no_python_in_which_ctrl_c_would_be_lost_or_changed(client, name):

@@ -28,9 +28,9 @@ async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
         if isinstance(one, WorkerCore)
         and one.cluster is worker.cluster
         and one.model.id != worker.model.id
-        and one._fate is thread
+        and one._departure.fate is thread
     ]
-    if not others or (worker.before_leaving is None and not worker._closes_with):
+    if not others or (worker.before_leaving is None and not worker._departure.closes_with):
         await worker.close()
         return
     timeouts = (one.model.spec.straggler_timeout_ms for one in (worker, *others))
@@ -47,7 +47,7 @@ async def close_in_turn(worker: WorkerCore, thread: Fate) -> None:
                     worker.model.name,
                     awaited.model.name,
                 )
-                awaited._closes_with[worker] = closing
+                awaited._departure.closes_with[worker] = closing
                 return
     except BaseException:
         closing.cancel()
@@ -83,7 +83,7 @@ async def _awaited(
 
 def _with_deferred(worker: WorkerCore) -> Iterator[WorkerCore]:
     yield worker
-    for one in worker._closes_with:
+    for one in worker._departure.closes_with:
         yield from _with_deferred(one)
 
 

@@ -15,17 +15,17 @@ from typing import Any
 from tensorhold import _rank
 from tensorhold._arrays import Array
 from tensorhold._cluster import Cluster
-from tensorhold._fate import Fate
+from tensorhold._departure import Departure
 from tensorhold._hyper import Hyper
 from tensorhold._kept_rows import KeptRows
-from tensorhold._loop import LoopThread, all_ended, is_crash, uninterrupted, within
+from tensorhold._loop import LoopThread, is_crash, within
 from tensorhold._push_check import require_optimizer, warn_of_clipped_weights
 from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
 from tensorhold._two_phase import is_two_phase
-from tensorhold._unwinding import exits_by_crash, notes_unwinding, perhaps_unwinding, unwinding
+from tensorhold._unwinding import notes_unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
     DamagedError,
@@ -62,7 +62,6 @@ class WorkerCore:
         room: int,
     ) -> None:
         self.cluster, self.model, self.last_step = cluster, model, last_step
-        self._joined_after = last_step
         self.encoder = Encoder()
         self.records: list[StepRecord] = []
         self.unfinished: StepCore | None = None
@@ -93,16 +92,8 @@ class WorkerCore:
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
         self._is_replaced = False
-        self._has_finished = self._unwinds = self._after_crash = False
-        self._handled = ""
-        """Name of the exception in whose handler it is closed, if that may pass it on."""
-        self._closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
-        """Workers that are being closed, whose last steps may wait until this one has left."""
-        self._fate: Fate | None = None
-        """Of the thread that made its last step."""
+        self._departure = Departure(last_step, cluster.unsaved.refusals[model.id])
         self._kept = KeptRows()
-        self._refusals = cluster.unsaved.refusals[model.id]
-        """Of the client's checkpoints, when it joined."""
         self._turn = asyncio.Lock()
         """Held during `step` and `retry`: steps that overlap would have the same number."""
 
@@ -154,7 +145,7 @@ class WorkerCore:
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
-        worker._joined_after = worker.last_step
+        worker._departure.joined_after = worker.last_step
         _rank.log_missed(cluster, model, joined, worker.last_step, terms)
         warn_of_clipped_weights(model)
         if model.checkpointed:
@@ -603,13 +594,8 @@ class WorkerCore:
         return self
 
     async def __aexit__(self, kind: object, *details: object) -> None:
-        self._log_if_generator(kind)
+        self._departure.log_if_generator(self, kind)
         await self.close(finished=kind is None, crashed=is_crash(*details[:1]))
-
-    def _log_if_generator(self, kind: object) -> None:
-        """Tells of the one exception in its `with` block that the program doesn't see."""
-        if kind is GeneratorExit and not self.closed:
-            self._log_missing("with a generator that was not run to its end")
 
     @notes_unwinding
     async def close(
@@ -627,17 +613,10 @@ class WorkerCore:
         if self.closed:
             return
         self._note_unwinding()
-        if self._after_crash:
-            finished, crashed = False, True
         self.closed = True
         LoopThread.to_close.pop(self, None)
         self._on_close()
-        try:
-            await self._close(leave, finished, patient, crashed)
-        except BaseException as failure:
-            await self._end_deferred(wait=self._has_finished and isinstance(failure, Exception))
-            raise
-        await self._end_deferred(wait=self._has_finished)  # else the others may go on waiting
+        await self._departure.close(self, leave, finished, patient, crashed)
 
     def _note_replaced(self) -> None:
         """Has only the program keep a worker whose rank this process has taken over, or deleted."""
@@ -648,96 +627,8 @@ class WorkerCore:
 
     def _note_unwinding(self) -> None:
         """Notes whether the caller closes it in the `finally` of a crash, or in an exit handler."""
-        self._after_crash = self._after_crash or exits_by_crash()
-        self._unwinds = self._unwinds or unwinding()
-        self._handled = self._handled or perhaps_unwinding()
-
-    async def _end_deferred(self, wait: bool) -> None:
-        try:
-            if wait:
-                await all_ended(*self._closes_with.values())
-        finally:
-            for worker, task in [one for one in self._closes_with.items() if one[1].cancel()]:
-                logger.warning('the last step of "%s" is given up, too', worker.model.name)
-                await uninterrupted(asyncio.wait([task]))
-
-    async def _close(self, leave: bool, finished: bool, patient: bool, crashed: bool) -> None:
-        _, send_local_state = self.cluster.local_state.pop(self, (0, None))
-        try:
-            if leave and finished and not crashed and self.before_leaving is not None:
-                await self.before_leaving()
-            elif self.edits is not None and self.edits.diloco is not None:
-                self.edits.diloco.log_dropped()
-                crashed = crashed or self.edits.diloco.have_unsent()  # buffers go with those steps
-            if leave and not crashed and (self._unwinds or not finished):
-                self._log_stored("a worker that has not finished is closed")
-            if leave and send_local_state and (not crashed or await self.edits.survive_crash()):
-                await send_local_state()
-        except ConnectionError:
-            leave = False  # nobody would hear it
-            raise
-        except asyncio.CancelledError:
-            logger.warning(
-                'closing a worker was interrupted: "%s" may lack what the module has had since its '
-                "last step, or have a part of it; push_state_dict stores the module's values",
-                self.model.name,
-            )
-            raise
-        finally:
-            await self._end(leave, finished, patient)
-        if self.edits is not None:
-            self.edits.closed()
-        if leave and finished:
-            self._warn_of_unsent_rows()
+        self._departure.note_unwinding()
 
     async def _close_at_exit(self, finished: bool) -> None:
-        fate = self._fate
-        crashed = not finished or bool(fate and fate.crashed)
-        if not crashed and fate and fate.unknown:
-            self._log_stored("a task of a pool has left a worker open")
+        crashed = self._departure.has_crashed_at_exit(self, finished)
         await self.close(finished=finished, patient=False, crashed=crashed)
-
-    def _log_stored(self, why: str) -> None:
-        """Tells of edits that are stored although the program may have been interrupted."""
-        if self.edits and (names := self.edits.changes()):
-            logger.warning(
-                '%s: "%s" gets what was set in %s, be it an average for validation. A with block '
-                "that an exception passes through drops that",
-                why, self.model.name, ", ".join(list(names)[:5]),
-            )  # fmt: skip
-
-    async def _end(self, leave: bool, finished: bool, patient: bool) -> None:
-        await self._tenure.end(quietly=not leave)
-        if leave:
-            lost = self.cluster.unsaved.refusals[self.model.id] != self._refusals
-            done = finished and not (self._has_failed() or lost or self._unwinds)
-            if finished and not done:
-                self._log_missing(
-                    "while an exception is raised" if self._unwinds else "with a step not made"
-                )
-            elif done and self._handled and self._is_awaited():
-                logger.warning(
-                    'rank %d of "%s" is closed in a handler of %s, and counts as finished even if '
-                    "that is raised again. A with block leaves it missing then",
-                    self.joined.rank, self.model.name, self._handled,
-                )  # fmt: skip
-            await _rank.leave(
-                self.cluster,
-                self.model,
-                self.joined,
-                self.last_step,
-                done,
-                patient,
-                self._joined_after,
-            )
-            self._has_finished = done
-
-    def _is_awaited(self) -> bool:
-        return self.model.spec.workers > 1 and self.model.consistency in ("bsp", "ssp")
-
-    def _log_missing(self, why: str) -> None:
-        if self._is_awaited():
-            logger.warning(
-                'rank %d of "%s" is closed %s: it has not finished, and is missing for the others',
-                self.joined.rank, self.model.name, why,
-            )  # fmt: skip

@@ -94,7 +94,7 @@ class Worker(Closing):
         trace: TracebackType | None,
     ) -> None:
         if value is not None and self._loop.process == os.getpid():
-            self.core._log_if_generator(kind)
+            self.core._departure.log_if_generator(self.core, kind)
             with closing_after(value):
                 self._loop.run(self.core.close(finished=False, crashed=is_crash(value)))
         super().__exit__(kind, value, trace)
@@ -235,7 +235,7 @@ class Worker(Closing):
 
     def _run(self, step: Coroutine[Any, Any, T]) -> T:
         """Runs a step, or its end. After a signal (Ctrl-C), it is completed or withdrawn."""
-        self.core._fate = Fate.here()
+        self.core._departure.fate = Fate.here()
         interrupted = False
 
         def complete(ends_within: Callable[[float], bool]) -> None:

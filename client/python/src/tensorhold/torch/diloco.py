@@ -364,7 +364,7 @@ class DiLoCo:
         if _inner.accumulates(self._optimizer):
             self._unsent_samples += counted
             return None
-        self._worker.core._fate = Fate.here()
+        self._worker.core._departure.fate = Fate.here()
         _inner.warn_of_accumulation()
         if not self.inner_steps:
             _inner.warn_of_scaled_gradients(self, self._optimizer)
