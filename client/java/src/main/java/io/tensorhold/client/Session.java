@@ -16,7 +16,6 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.SortedSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -59,7 +58,7 @@ public final class Session implements AutoCloseable {
   private final LongAdder pushedAsF32 = new LongAdder();
   private final LongAdder pulled = new LongAdder();
 
-  private final StepCuts cuts = new StepCuts();
+  private final StepSender steps;
   private final AtomicBoolean warnedOfRank = new AtomicBoolean();
 
   /** The worker whose rank it holds; null: it has none. */
@@ -69,9 +68,6 @@ public final class Session implements AutoCloseable {
 
   /** Whether it accepts no more pushes; those in flight fail at {@link #closesBy}. */
   private volatile boolean closing;
-
-  /** Whether shards may have only a part of the last step of {@link #submitOwnStep}. */
-  private volatile boolean unfinishedStep;
 
   /**
    * A session that the cluster has opened.
@@ -86,6 +82,7 @@ public final class Session implements AutoCloseable {
     this.closed = closed;
     this.shards = cluster.map().getShardCount();
     this.sender = new PushSender(cluster, id);
+    this.steps = new StepSender(cluster, sender, gradients, this::count);
   }
 
   /** Its number, unique in the cluster: an unsigned one that can't be guessed. */
@@ -282,7 +279,7 @@ public final class Session implements AutoCloseable {
                 UpdatedValues values = updatedValues(model, gradients, updated);
                 Step step = worker.describe(number, attempt, values);
                 var kept = values == null ? gradients : values.apartFromTargets(gradients);
-                return make(progress, model, step, kept, rows, memory);
+                return steps.send(progress, model, step, kept, rows, memory);
               };
           AtomicReference<@Nullable TransferFuture<?>> told = new AtomicReference<>();
           CompletableFuture<PushResult> made =
@@ -294,8 +291,7 @@ public final class Session implements AutoCloseable {
                           if (number <= worker.lastStep() && done.duplicates() == 0) {
                             this.gradients.lacksAfter(number);
                           }
-                          this.gradients.made(number);
-                          cuts.made(number);
+                          steps.made(number);
                         }
                         sender.renewSteps(progress.afterGap());
                       });
@@ -303,104 +299,6 @@ public final class Session implements AutoCloseable {
           told.set(result);
           return result;
         });
-  }
-
-  /** Sends a worker's step. */
-  private CompletableFuture<PushResult> make(
-      StepProgress progress,
-      ModelHandle model,
-      Step step,
-      Map<Parameter, @Nullable MemorySegment> values,
-      List<RowGradients> rowValues,
-      CallerMemory memory) {
-    TensorholdException wrong = PushCheck.wrong(model, rowValues);
-    if (wrong != null) {
-      return CompletableFuture.failedFuture(wrong);
-    }
-    List<RowMessage> rows = RowMessage.ofStep(model, RowGradients.byTable(rowValues), step, shards);
-    wrong = PushCheck.nonFinite(rows);
-    if (wrong != null) {
-      return CompletableFuture.failedFuture(wrong);
-    }
-    GradientEncoder.Attempt encoded = gradients.encode(step.step(), values, memory);
-    List<BlockPart> blocks = encoded.parts;
-    SortedSet<Integer> empty = model.shards(shards);
-    rows.forEach(message -> empty.remove(message.shard));
-    StepFactors factors = TwoPhaseStep.ofOneWorker(model, blocks, rows);
-    List<BlockMessage> ofBlocks =
-        BlockMessage.of(model, Operation.GRADIENT, step, factors, blocks, shards, empty, memory);
-    encoded.carriedBy(ofBlocks);
-    List<PushMessage> messages = new ArrayList<>(ofBlocks);
-    rows.forEach(message -> messages.add(factors == null ? message : message.with(factors, true)));
-    wrong = messages.size() > 1 ? PushCheck.wrong(model, Operation.GRADIENT, blocks) : null;
-    // Servers would take its rows for a plain push, and refuse its other messages.
-    if (step.step() < 1 && (!ofBlocks.isEmpty() || rows.stream().anyMatch(RowMessage::isEmpty))) {
-      wrong =
-          new TensorholdException(
-              "REQUEST_INVALID",
-              "step: value=%d allowed=from 1; begin with lastStep() + 1".formatted(step.step()));
-    }
-    if (wrong != null) {
-      return CompletableFuture.failedFuture(wrong);
-    }
-    boolean bsp = step.attempt() != null;
-    for (int shard : bsp ? List.<Integer>of() : cuts.add(step.step(), messages)) {
-      messages.add(ofBlocks.size(), BlockMessage.empty(model, shard, step, factors, memory));
-    }
-    PushMessage.numberParts(messages, shards);
-    count(messages);
-    boolean twoPhases = TwoPhaseStep.needed(model);
-    boolean afterCancelled = !bsp && progress.followsCancelled(step.step());
-    // Rows and blocks take different streams: a step must not overtake the one before.
-    return sender.step(
-        twoPhases || !model.tables().isEmpty(),
-        step.updated() != null,
-        afterCancelled || progress.followsRepetition(step.step()),
-        bsp || afterCancelled || progress.followsFailed(),
-        messages,
-        () -> {
-          if (twoPhases) {
-            return TwoPhaseStep.send(model, messages, sender, cluster);
-          }
-          return bsp || model.tables().isEmpty()
-              ? submitStep(messages, bsp && model.checkpointed())
-              : submitOwnStep(messages, messages.size() - rows.size());
-        });
-  }
-
-  /**
-   * Submits a step of one phase.
-   *
-   * @param attended whether it has to learn of shards that lose their part while it waits
-   */
-  private CompletableFuture<PushResult> submitStep(List<PushMessage> messages, boolean attended) {
-    StepMessages step = new StepMessages(sender, messages);
-    messages.forEach(step::add);
-    CompletableFuture<PushResult> made =
-        step.submit(messages).thenCompose(ended -> step.result(messages));
-    return attended ? sender.attend(() -> step.sweep(cluster), made) : made;
-  }
-
-  /**
-   * Submits an ASP or SSP step of a model with tables, when the one before has ended. If that has
-   * failed, this blocks until its blocks are acknowledged, and sends its rows then: a shard leaves
-   * out the rest of a step only for a message that has overtaken no other.
-   *
-   * @param ofBlocks number of the messages with blocks, which come first
-   */
-  private CompletableFuture<PushResult> submitOwnStep(List<PushMessage> messages, int ofBlocks) {
-    StepMessages step = new StepMessages(sender, messages);
-    messages.forEach(step::add);
-    int first = unfinishedStep ? ofBlocks : 0;
-    unfinishedStep = true;
-    step.submit(messages.subList(0, first)).join();
-    return step.submit(messages.subList(first, messages.size()))
-        .thenCompose(ended -> step.result(messages))
-        .thenApply(
-            made -> {
-              unfinishedStep = false;
-              return made;
-            });
   }
 
   private CompletableFuture<PushResult> send(

@@ -1,25 +1,18 @@
 package io.tensorhold.client;
 
-import io.tensorhold.proto.v1.ClaimRankRequest;
-import io.tensorhold.proto.v1.ClaimRankResponse;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.HyperGroup;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
 import io.tensorhold.proto.v1.LeaveRequest;
 import io.tensorhold.proto.v1.ModelSpec;
-import io.tensorhold.proto.v1.OptimizerSpec;
-import io.tensorhold.proto.v1.ParameterSpec;
-import io.tensorhold.proto.v1.TrainingGrpc;
 import io.tensorhold.proto.v1.WorkerReport;
 import java.lang.foreign.MemorySegment;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
-import java.util.TreeMap;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -47,7 +40,6 @@ import org.slf4j.LoggerFactory;
  */
 public final class Worker implements AutoCloseable {
   private static final Logger logger = LoggerFactory.getLogger(Worker.class);
-  private static final Duration CALL_DEADLINE = Duration.ofSeconds(5);
 
   /**
    * Least timeout for telling the catalog that the worker leaves. One that has failed is as good as
@@ -134,16 +126,10 @@ public final class Worker implements AutoCloseable {
     // Before the claims, which take long while a shard has no leader.
     Heartbeat heartbeat = new Heartbeat(cluster, joined, !request.hasRank() && !alone);
     try {
-      Map<Integer, ClaimRankResponse> claimed = claim(cluster, model, joined);
+      RankClaim claim = RankClaim.make(cluster, model, joined);
       Session session = sessions.apply(joined.getSession());
-      warnOfClippedWeights(model.model().getSpec());
-      warnOfLostPushes(cluster, model, claimed);
-      claimed.forEach((shard, answer) -> session.terms().join(model.id(), shard, answer.getTerm()));
-      long lastStep =
-          Math.max(
-              claimed.values().stream().mapToLong(ClaimRankResponse::getLastStep).min().orElse(0),
-              TwoPhaseStep.lastPast(model, claimed.values()));
-      warnOfMissedSteps(model, joined, lastStep);
+      claim.terms().forEach((shard, term) -> session.terms().join(model.id(), shard, term));
+      long lastStep = claim.lastStep();
       Worker worker = new Worker(cluster, model, joined, heartbeat, session, lastStep);
       session.belongsTo(worker);
       session.gradients().made(worker.isOfAnotherModel(lastStep) ? 0 : lastStep);
@@ -153,91 +139,6 @@ public final class Worker implements AutoCloseable {
       drop(cluster, joined.getSession(), cluster.deadlineNanos()); // for the next attempt
       throw e;
     }
-  }
-
-  private static void warnOfMissedSteps(
-      ModelHandle model, JoinModelResponse joined, long lastStep) {
-    long before = joined.getFinishedStep();
-    if ((before > 0 || joined.getFinishedAtStart()) && before < lastStep) {
-      logger.warn(
-          "steps {} to {} of model \"{}\" were made without rank {}, whose worker was closed. One that"
-              + " stays open between epochs is waited for",
-          before + 1,
-          lastStep,
-          model.model().getSpec().getName(),
-          joined.getRank());
-    }
-  }
-
-  private static void warnOfClippedWeights(ModelSpec spec) {
-    for (ParameterSpec parameter : spec.getParametersList()) {
-      OptimizerSpec optimizer =
-          parameter.hasOptimizer() ? parameter.getOptimizer() : spec.getOptimizer();
-      if (optimizer.getKind().equals("average")
-          && (optimizer.getClipNorm() > 0 || optimizer.getClipValue() > 0)) {
-        logger.warn(
-            "model \"{}\" clips the weights that are sent for {} as if they were gradients: keep what has"
-                + " the optimizer average in a model without clip_norm and clip_value",
-            spec.getName(),
-            parameter.getName());
-        return;
-      }
-    }
-  }
-
-  /** Logs a loss that no checkpoint reports after the join. */
-  private static void warnOfLostPushes(
-      ClusterConnection cluster, ModelHandle model, Map<Integer, ClaimRankResponse> claimed) {
-    List<Integer> lost =
-        claimed.entrySet().stream()
-            .filter(
-                claim ->
-                    cluster
-                        .unsaved()
-                        .anyBefore(model.id(), claim.getKey(), claim.getValue().getTerm()))
-            .map(Map.Entry::getKey)
-            .toList();
-    if (!lost.isEmpty()) {
-      logger.warn(
-          "model \"{}\" may have lost this client's pushes since the last checkpoint: the leaders of"
-              + " shards {} have changed. Go on after lastStep; repeat lost pushes that were no"
-              + " steps, too. If a checkpoint or seal was cut short, some blocks have these already"
-              + " and get them twice: roll back to a version for exact values",
-          model.model().getSpec().getName(),
-          lost);
-    }
-  }
-
-  /** Claims the rank on every shard of the model; returns their answers. */
-  private static Map<Integer, ClaimRankResponse> claim(
-      ClusterConnection cluster, ModelHandle model, JoinModelResponse joined) {
-    Map<Integer, CompletableFuture<ClaimRankResponse>> claims = new TreeMap<>();
-    for (int shard : model.shards(cluster.map().getShardCount())) {
-      ClaimRankRequest request =
-          ClaimRankRequest.newBuilder()
-              .setModelId(model.id())
-              .setShard(shard)
-              .setSession(joined.getSession())
-              .setCatalogIndex(joined.getCatalogIndex())
-              .build();
-      claims.put(
-          shard,
-          CompletableFuture.supplyAsync(
-              () ->
-                  cluster.shardLeader(
-                      shard,
-                      TrainingGrpc::newBlockingStub,
-                      CALL_DEADLINE,
-                      stub -> stub.claimRank(request)),
-              cluster.executor()));
-    }
-    Map<Integer, ClaimRankResponse> answers = new TreeMap<>();
-    try {
-      claims.forEach((shard, claim) -> answers.put(shard, claim.join()));
-    } catch (CompletionException e) {
-      throw explain(cluster, model, "rank %d can't begin".formatted(joined.getRank()), e);
-    }
-    return answers;
   }
 
   /** The model, as it was when this worker joined. */
@@ -439,7 +340,8 @@ public final class Worker implements AutoCloseable {
         cluster.executor());
   }
 
-  private static TensorholdException explain(
+  /** Adds to a timeout which ranks the steps of a model wait for. */
+  static TensorholdException explain(
       ClusterConnection cluster, ModelHandle model, String what, Throwable failure) {
     TensorholdException known = TensorholdException.of(failure);
     if (!known.reason().equals("DEADLINE_EXCEEDED")) {
