@@ -59,8 +59,17 @@ final class RankChoices {
             })
         .exceptionallyCompose(
             failure ->
-                catalog.state().workers(model).containsKey(rank.rank)
-                    ? join(request, append) // a worker that named it was first
+                wasTaken(request, rank)
+                    ? join(request, append)
                     : CompletableFuture.failedFuture(failure));
+  }
+
+  /**
+   * Whether a worker that named the rank was first. The rank that a load holds stays missing, and
+   * would be chosen again without end.
+   */
+  private boolean wasTaken(JoinModelRequest request, Rank rank) {
+    return catalog.state().workers(rank.model).containsKey(rank.rank)
+        && catalog.state().missingRank(request, one -> one == rank.rank).isEmpty();
   }
 }

@@ -412,6 +412,11 @@ public final class Workers implements Roster {
     if (lost == null) {
       return CompletableFuture.completedFuture(null);
     }
+    // RANK_TAKEN would tell the worker that its rank has a successor.
+    if (of(lost.getSession().getModelId()).values().stream().anyMatch(WorkerSession::getAlone)) {
+      throw new Refusal(
+          Reason.UNAVAILABLE, "the model is being written: a rank can finish when that has ended");
+    }
     CatalogCommand.Builder join = CatalogCommand.newBuilder();
     join.setNewSession(catalog.state().newSession(0).toBuilder().setIdentity(STAND_IN))
         .getJoinModelBuilder()

@@ -49,6 +49,16 @@ class RankChoicesTest extends ThreeRanks {
   }
 
   @Test
+  void lostRankThatALoadHoldsIsRefusedUntilThatEnds() {
+    end(join(0), false);
+    long load = joinAlone();
+
+    assertThatThrownBy(() -> joinAnyRank(1)).hasMessageContaining("is being written");
+    end(load, true);
+    assertThat(joinAnyRank(1).getRank()).isZero();
+  }
+
+  @Test
   void survivorDoesNotTakeALostRankForItsNextEpoch() {
     long crashed = joinAnyRank(1).getSession();
     end(joinAnyRank(2).getSession(), true);

@@ -60,6 +60,12 @@ abstract class ThreeRanks {
     return apply(command).getJoined().getSession();
   }
 
+  /** Joins as a load does. */
+  long joinAlone() {
+    JoinModelRequest.Builder request = JoinModelRequest.newBuilder().setModelId(model);
+    return workers.join(request.setAlone(true).build(), 1, "").join().getSession();
+  }
+
   void end(long session, boolean finished) {
     workers.end(session, finished, 0).join();
   }

@@ -10,6 +10,8 @@ import com.sun.management.ThreadMXBean;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.WorkerSession;
+import io.tensorhold.server.base.Reason;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.Leadership;
@@ -145,6 +147,22 @@ class WorkersTest extends ThreeRanks {
     assertThat(finished()).isEmpty();
     join(2);
     assertThat(gone()).isEmpty();
+  }
+
+  /** Clients repeat what is UNAVAILABLE, and take RANK_TAKEN for a successor. */
+  @Test
+  void lostRankFinishesWhenALoadHasEnded() {
+    long lost = join(1);
+    end(lost, false);
+    long load = joinAlone();
+
+    assertThatThrownBy(() -> end(lost, true))
+        .cause()
+        .isInstanceOfSatisfying(
+            Refusal.class, refusal -> assertThat(refusal.reason()).isEqualTo(Reason.UNAVAILABLE));
+    end(load, true);
+    end(lost, true);
+    assertThat(catalog.state().lostWorker(lost)).isNull();
   }
 
   @Test
