@@ -186,6 +186,11 @@ public final class ModelSteps {
     return together ? closed.whole() : rank.progress.whole();
   }
 
+  /** Whether the ranks that step together have completed a step, or begun a later one. */
+  boolean isPast(long step) {
+    return step <= closed.whole() || step < closed.latest();
+  }
+
   /** Whether a newer session holds a rank. */
   boolean fenced(Member member) {
     Rank rank = ranks.get(member.rank());

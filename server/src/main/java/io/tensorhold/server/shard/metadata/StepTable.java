@@ -38,6 +38,9 @@ public final class StepTable {
     if (step.members().stream().anyMatch(steps::fenced)) {
       return Outcome.FENCED;
     }
+    if (step.together() && push.tags().isEmpty() && steps.isPast(step.step())) {
+      return Outcome.CLOSED; // a mean with which no rank's message ends
+    }
     for (int i = 0; i < push.tags().size(); i++) {
       Outcome rejection = steps.rejection(step, step.messages().get(i), push, push.tags().get(i));
       if (rejection != null) {

@@ -5,11 +5,13 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.shard.command.BlockPush;
+import io.tensorhold.server.shard.command.Outcome;
 import io.tensorhold.server.shard.command.Push;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.StepPart;
 import java.lang.foreign.MemorySegment;
 import java.util.List;
+import java.util.function.LongFunction;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 
@@ -30,6 +32,28 @@ class StepRecordsTest {
             Push.Operation.GRADIENT,
             List.of(),
             MemorySegment.NULL));
+  }
+
+  /** Ranks that cut a step differently have such means. */
+  @Test
+  void aMeanThatEndsNoMessageIsRefusedBehindALaterStep() {
+    Push mean = new BlockPush(List.of(), Push.Operation.GRADIENT, List.of(), MemorySegment.NULL);
+    LongFunction<StepPart> of =
+        step ->
+            new StepPart(
+                MODEL,
+                step,
+                true,
+                List.of(),
+                List.of(),
+                List.of(new BlockKey(1, 0)),
+                null,
+                null,
+                false);
+    table.applied(of.apply(2), mean);
+
+    assertThat(table.rejection(of.apply(1), mean)).isEqualTo(Outcome.CLOSED);
+    assertThat(table.rejection(of.apply(2), mean)).isNull();
   }
 
   @Test
