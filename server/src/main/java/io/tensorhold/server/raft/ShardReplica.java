@@ -112,8 +112,11 @@ final class ShardReplica implements ShardLog {
     state(); // refuses if the replica is damaged or not there
     return checksum.get( // it reads all that is stored, however many ask
         () -> {
-          try (StoreScan scan = stateMachine.scan()) {
-            return ReplicaChecksums.of(scan);
+          ShardStateMachine machine = stateMachine;
+          try (StoreScan scan = machine.scan()) {
+            long ahead = machine.measure(store -> store.ahead().index());
+            ReplicaChecksum read = ReplicaChecksums.of(scan);
+            return ahead > read.index() ? new ReplicaChecksum(read.index(), 0) : read;
           }
         });
   }

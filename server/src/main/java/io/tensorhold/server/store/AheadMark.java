@@ -50,6 +50,12 @@ public final class AheadMark {
     return entry;
   }
 
+  /** Its index; −1 if there is none. */
+  public long index() {
+    Entry now = entry;
+    return now == null ? -1 : now.index;
+  }
+
   /**
    * Moves it to an entry, unless it is further already, as during a replay.
    *
