@@ -190,6 +190,68 @@ def test_failed_log_takes_deletions_far_below_the_reserve(start: Start) -> None:
     assert "can't be written" in (server.folder / "log").read_text()
 
 
+def noise(mebibytes: int, seed: int = 1) -> dict[str, np.ndarray]:
+    return {"w": np.random.default_rng(seed).random(mebibytes * MIB // 4, np.float32)}
+
+
+def fill(server: Server, left: int) -> None:
+    """Has another program take all but so many MiB, also what the server gives up for that."""
+    server.command("status", "--checksums")  # flushes
+    with (server.folder / "data" / "of-another-program").open("ab", 0) as other:
+
+        def stays_full() -> bool:
+            other.write(bytes(max(0, free(server) - left) * MIB))
+            refuses = "disk is full" in server.run(("status",)).stdout
+            spares = list(server.folder.glob("data/raft/*/payloads/spare*"))
+            return refuses and not spares and free(server) <= left
+
+        until(stays_full)
+
+
+def test_deleted_model_frees_unread_versions_before_its_fork_has_space(start: Start) -> None:
+    server = start("--shards=1", mebibytes=1200)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        model = client.create_model("m", noise(40))
+        for number in range(5):
+            client.push(model, noise(40, number), "assign")
+            client.versions(model).seal(f"v{number}")
+        client.versions(model).fork("v3", "fork")
+        fill(server, 40)
+        client.delete_model("m", flatten=True)
+        until(lambda: "free the blocks of the deleted model" in (server.folder / "log").read_text())
+        assert (client.pull("fork")["w"] == noise(40, 3)["w"]).all()
+
+
+def test_flatten_that_lacks_space_lets_a_smaller_one_free_it(start: Start) -> None:
+    server = start("--shards=1", mebibytes=600)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.versions(client.create_model("a", noise(40))).seal("v")
+        client.versions("a").fork("v", "fork")
+        model = client.create_model("b", {**noise(160), "small": np.ones(10, "f4")})
+        client.versions(model).seal("v")
+        client.change_model("b", "v", "b-old", {"w": None})
+        fill(server, 40)
+        client.delete_model("a", flatten=True)
+        client.delete_model("b-old", flatten=True)
+        until(lambda: "of the deleted model a " in (server.folder / "log").read_text())
+        assert (client.pull("b")["small"] == 1).all()
+
+
+def test_flatten_that_does_not_fit_leaves_space_for_pushes(start: Start) -> None:
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=400)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        other = client.create_model("other", {"w": [10]})
+        client.versions(client.create_model("base", noise(16))).seal("v")
+        for number in range(30):
+            client.versions("base").fork("v", f"fork{number}")
+        client.delete_model("base", flatten=True)
+        until(lambda: "yet: forks can't take over" in (server.folder / "log").read_text())
+        server.run(("status", "--checksums"))  # flushes
+        assert free(server) > 128
+        until(lambda: "disk is full" not in server.run(("status",)).stdout)
+        client.push(other, {"w": np.ones(10, "f4")})
+
+
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:
     server = start("--shards=1", "--raft.keep-entries=1000", mebibytes=250)
     with tensorhold.connect(server.address) as client:

@@ -4,16 +4,18 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.ShardStatus;
 import io.tensorhold.server.store.StoreException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.TimeUnit;
 
 /**
- * Runs {@link CleanupTask}s on the shards that this server leads, in the background: a flatten may
+ * Runs {@link ShardWork} on the shards that this server leads, in the background: a flatten may
  * copy for hours, and a shard whose flushes fail may not apply an entry at all.
  *
  * <p>Each shard has its own job for deletions. One job flattens all forks, in order, so that each
@@ -23,7 +25,14 @@ final class CleanupJobs implements AutoCloseable {
   /** How long a round waits for the jobs that it has started: most end sooner. */
   private static final long WAIT_MILLIS = 500;
 
+  /** Time before a task reads again what it could not read. */
+  private static final Duration PAUSE = Duration.ofSeconds(10);
+
   private static final int FLATTENS = -1;
+
+  private record Attempt(int shard, String task) {}
+
+  private record Pause(String failure, long since) {}
 
   private final ClusterNode node;
   private final FullDisk disk;
@@ -34,6 +43,8 @@ final class CleanupJobs implements AutoCloseable {
   /** Failures of the last job that has ended, by the same keys. */
   private final Map<Integer, List<String>> failures = new ConcurrentSkipListMap<>();
 
+  private final Map<Attempt, Pause> paused = new ConcurrentHashMap<>();
+
   private volatile boolean closed;
 
   CleanupJobs(ClusterNode node, FullDisk disk) {
@@ -42,13 +53,14 @@ final class CleanupJobs implements AutoCloseable {
   }
 
   /** Starts the jobs that are not running; returns the failures of the last ones. */
-  List<String> run(List<CleanupTask> tasks) {
+  List<String> run(List<ShardWork> tasks) {
+    paused.values().removeIf(pause -> System.nanoTime() - pause.since > PAUSE.toNanos());
     if (tasks.isEmpty()) {
       failures.clear();
       return List.of();
     }
-    List<CleanupTask> flattens = tasks.stream().filter(FlattenTask.class::isInstance).toList();
-    List<CleanupTask> deletions =
+    List<ShardWork> flattens = tasks.stream().filter(FlattenTask.class::isInstance).toList();
+    List<ShardWork> deletions =
         tasks.stream().filter(task -> !(task instanceof FlattenTask)).toList();
     List<Integer> led =
         node.held().stream().filter(ShardStatus::leads).map(ShardStatus::shard).toList();
@@ -63,10 +75,7 @@ final class CleanupJobs implements AutoCloseable {
   }
 
   private void start(
-      int key,
-      List<Integer> shards,
-      List<CleanupTask> tasks,
-      List<CompletableFuture<Void>> started) {
+      int key, List<Integer> shards, List<ShardWork> tasks, List<CompletableFuture<Void>> started) {
     CompletableFuture<Void> last = jobs.get(key);
     if (last == null || last.isDone()) {
       CompletableFuture<Void> next =
@@ -79,7 +88,7 @@ final class CleanupJobs implements AutoCloseable {
   }
 
   /** Does tasks on shards, on this thread; returns the failures. */
-  List<String> work(List<Integer> shards, List<CleanupTask> tasks) {
+  List<String> work(List<Integer> shards, List<? extends ShardWork> tasks) {
     List<String> failed = new ArrayList<>();
     for (int shard : shards) {
       Controller.attempt(() -> work(node.shard(shard), tasks, failed), failed);
@@ -87,14 +96,23 @@ final class CleanupJobs implements AutoCloseable {
     return failed;
   }
 
-  private void work(ShardLog shard, List<CleanupTask> tasks, List<String> failed) {
-    for (CleanupTask task : tasks) {
-      if (!closed && shard.leadership().leads() && !task.done(shard)) {
+  /** A failure may last, and keeps no later task from its turn: that may free what it needs. */
+  private void work(ShardLog shard, List<? extends ShardWork> tasks, List<String> failed) {
+    for (ShardWork task : tasks) {
+      Attempt attempt = new Attempt(shard.shard(), task.name());
+      Pause pause = paused.get(attempt);
+      if (pause != null) {
+        failed.add(pause.failure);
+      } else if (!closed && shard.leadership().leads() && !task.done(shard)) {
         try {
           task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
-        } catch (StoreException e) { // it may last, and later tasks read other data
-          failed.add(
-              "shard %d can't %s: %s".formatted(shard.shard(), task.describe(), e.getMessage()));
+        } catch (StoreException e) {
+          String failure =
+              "shard %d can't %s: %s".formatted(shard.shard(), task.describe(), e.getMessage());
+          paused.put(attempt, new Pause(failure, System.nanoTime()));
+          failed.add(failure);
+        } catch (FullDisk.TooLarge e) {
+          failed.add(String.valueOf(e.getMessage()));
         }
       }
     }

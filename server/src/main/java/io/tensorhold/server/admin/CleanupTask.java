@@ -19,34 +19,16 @@ import java.util.function.LongConsumer;
 
 /**
  * Work that the catalog wants done on every shard; its leader removes the entry once all shards
- * have done it. Harmless to repeat.
+ * have done it.
  */
-interface CleanupTask {
+interface CleanupTask extends ShardWork {
   /** Deleted models, and versions, that are worked on at once. */
   int AT_ONCE = 256;
-
-  /** Name of the task, the same on all servers. */
-  String name();
-
-  /** What it does, for people. */
-  default String describe() {
-    return name();
-  }
 
   /** What several tasks of its kind do, for people; of which there may be hundreds. */
   default String describeAll(int count) {
     return "%d tasks such as: %s".formatted(count, describe());
   }
-
-  /** Whether a shard has done it. */
-  boolean done(ShardLog shard);
-
-  /**
-   * Does it on a shard that this server leads.
-   *
-   * @param space called before each entry with the bytes that it may add; throws if they don't fit
-   */
-  void work(ShardLog shard, LongConsumer space);
 
   /** The command that tells the catalog that all shards have done it. */
   CatalogCommand over();

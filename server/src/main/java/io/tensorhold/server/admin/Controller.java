@@ -231,7 +231,9 @@ public final class Controller implements AutoCloseable {
    */
   private void cleanUp(List<String> problems) {
     List<CleanupTask> tasks = survey.tasks();
-    problems.addAll(jobs.run(tasks));
+    List<ShardWork> work = new ArrayList<>(tasks);
+    work.addAll(UnreadVersions.due(node.catalog().state()));
+    problems.addAll(jobs.run(work));
     if (!tasks.isEmpty() && node.catalog().leadership().leads()) {
       completeTasks(tasks);
     }

@@ -25,6 +25,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.function.LongConsumer;
 import java.util.stream.IntStream;
@@ -46,6 +47,12 @@ final class FlattenTask implements CleanupTask {
 
   /** The id whose hash places the blocks of each heir. */
   private final Map<Long, Long> placedAs = new HashMap<>();
+
+  /** A table on a shard, in a term of its leader. */
+  private record Place(int shard, long term, long heir) {}
+
+  /** The last key that was taken over: after a failure, the work goes on from there. */
+  private final Map<Place, Long> reached = new ConcurrentHashMap<>();
 
   FlattenTask(PendingFlatten due, CatalogState catalog) {
     this.catalog = catalog;
@@ -105,6 +112,7 @@ final class FlattenTask implements CleanupTask {
   /** Logs the commands of a shard, with as many blocks in an entry as pushes may touch. */
   @Override
   public void work(ShardLog shard, LongConsumer space) {
+    space.accept(mostBytes(shard.state())); // before anything is read: hundreds may be waiting
     shard.fence().join(); // what is copied is listed here: a new leader may not have applied it yet
     long most = mostBytes(shard.state());
     Entries entries =
@@ -203,10 +211,12 @@ final class FlattenTask implements CleanupTask {
 
   private void takeRows(
       ShardLog shard, ParameterRecord heir, ParameterRecord source, Consumer<byte[]> log) {
-    TakenRows taken = new TakenRows(log, heir);
+    Place place = new Place(shard.shard(), shard.leadership().term(), heir.id());
+    long from = reached.getOrDefault(place, Long.MIN_VALUE);
+    TakenRows taken = new TakenRows(log, heir, key -> reached.put(place, key));
     boolean hiding = heir.parents().size() > 1; // tombstones hide the rows of parents that stay
     // What the source inherits, the heir reads in those parents itself, or has taken from them.
-    try (RowScan own = shard.state().rows().scanOwn(source, due.version())) {
+    try (RowScan own = shard.state().rows().scanOwn(source, due.version(), from)) {
       for (int found = own.next(); found > 0 && !isDeleted(shard, heir); found = own.next()) {
         for (int i = 0; i < found; i++) {
           if (hiding || !own.evicted(i)) {
@@ -222,10 +232,12 @@ final class FlattenTask implements CleanupTask {
   private static final class TakenRows {
     private final Consumer<byte[]> log;
     private final ParameterRecord heir;
+    private final LongConsumer logged;
     private final long[] keys;
     private int count;
 
-    TakenRows(Consumer<byte[]> log, ParameterRecord heir) {
+    TakenRows(Consumer<byte[]> log, ParameterRecord heir, LongConsumer logged) {
+      this.logged = logged;
       this.log = log;
       this.heir = heir;
       this.keys = new long[Math.clamp(Limits.TOUCHED_BYTES / heir.rowBytes(), 1, EvictRows.MOST)];
@@ -242,6 +254,7 @@ final class FlattenTask implements CleanupTask {
       if (count > 0) {
         TakeRows command = new TakeRows(heir.id(), Arrays.copyOf(keys, count));
         log.accept(EntryFormat.takeRows(command));
+        logged.accept(keys[count - 1]);
         count = 0;
       }
     }

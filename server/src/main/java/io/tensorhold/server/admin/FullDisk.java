@@ -8,6 +8,7 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.LongSupplier;
 
 /**
@@ -20,9 +21,15 @@ import java.util.function.LongSupplier;
  * space.
  */
 public final class FullDisk {
+  private static final String NO_SPACE =
+      "forks can't take over what they read in deleted versions, for lack of disk space: delete models, or enlarge the disk";
+
+  private static final int WAITING_ROUNDS = 10;
+
   private final ClusterNode node;
   private final ClusterSurvey survey;
-  private final LongSupplier flattenSpace;
+  private final LongSupplier available;
+  private final long reserve;
 
   /** Whether no other server can take the writes of a shard that this one leads. */
   private volatile boolean alone;
@@ -33,17 +40,20 @@ public final class FullDisk {
   /** Whether a write came since the last round; an idle server does not poll the others. */
   private volatile boolean written;
 
+  /** Rounds for which a fork still counts as waiting for space, as it asks again in each. */
+  private final AtomicInteger flattenWaits = new AtomicInteger();
+
   /** Whether the shards were told to flush since the disk became full. */
   private boolean flushed;
 
   /**
    * The disk of a server, which the survey reports to others.
    *
-   * @param flattenSpace free bytes that forks may take over from deleted versions. They include a
-   *     part of the reserve, since a deletion frees its space only after that
+   * @param available free bytes beyond the reserve; negative within it
    */
-  public FullDisk(ClusterNode node, ClusterSurvey survey, LongSupplier flattenSpace) {
-    this.flattenSpace = flattenSpace;
+  public FullDisk(ClusterNode node, ClusterSurvey survey, LongSupplier available, long reserve) {
+    this.available = available;
+    this.reserve = reserve;
     this.node = node;
     this.survey = survey;
   }
@@ -62,7 +72,7 @@ public final class FullDisk {
    */
   public boolean takesCheckpoints() {
     return fullVoters.isEmpty()
-        && node.checkpointBytes() + node.unwrittenBytes() <= flattenSpace.getAsLong();
+        && node.checkpointBytes() + node.unwrittenBytes() <= withHalfReserve();
   }
 
   /** Whose disks make it refuse writes, as the start of a message. */
@@ -83,26 +93,55 @@ public final class FullDisk {
    * Refuses an entry that copies so many bytes to a fork, unless they can be flushed with all that
    * is not flushed yet. A shard that can't flush applies no more entries, not even deletions.
    *
-   * @throws Refusal DISK_FULL
+   * @throws TooLarge if this server lacks the space
+   * @throws Refusal DISK_FULL if a majority of the shard needs other servers that have none
    */
   void requireSpace(int shard, long bytes) {
+    if (bytes + node.unwrittenBytes() > flattenSpace()) {
+      flattenWaits.set(WAITING_ROUNDS);
+      throw new TooLarge();
+    }
     List<ShardStatus> own = node.held().stream().filter(held -> held.shard() == shard).toList();
-    boolean othersFull = !survey.diskFull() && !survey.fullVoters(own).isEmpty();
-    if (othersFull || bytes + node.unwrittenBytes() > flattenSpace.getAsLong()) {
-      throw new Refusal(
-          Reason.DISK_FULL,
-          "forks can't take over what they read in deleted versions, for lack of disk space: delete models, or enlarge the disk");
+    if (!survey.diskFull() && !survey.fullVoters(own).isEmpty()) {
+      throw new Refusal(Reason.DISK_FULL, NO_SPACE);
     }
   }
 
-  /** Frees what the logs keep for later, and transfers leadership. Called in each round. */
+  /** An entry does not fit the disk; a smaller one may. */
+  static final class TooLarge extends RuntimeException {
+    private static final long serialVersionUID = 1;
+
+    private TooLarge() {
+      super(NO_SPACE, null, false, false);
+    }
+  }
+
+  /**
+   * Bytes that forks may take over. They make no disk full: they leave what ends that state, a
+   * quarter more than the reserve. On one that is full all the same they may use half of the
+   * reserve, since a deletion frees its space only after them.
+   */
+  private long flattenSpace() {
+    long beyond = available.getAsLong() - reserve / 4;
+    return beyond < 0 && survey.diskFull() ? withHalfReserve() : beyond;
+  }
+
+  private long withHalfReserve() {
+    return available.getAsLong() + reserve / 2;
+  }
+
+  /**
+   * Frees what logs and databases keep, also for a fork that waits for space, and transfers
+   * leadership. Called in each round.
+   */
   void relieve() {
-    boolean full = survey.diskFull();
+    boolean waits = flattenWaits.getAndUpdate(rounds -> Math.max(0, rounds - 1)) > 0;
+    boolean full = survey.diskFull() || waits;
     if (full) {
       node.deleteSpares();
     }
     flushed &= full;
-    if (full && !flushed && node.unwrittenBytes() <= flattenSpace.getAsLong()) {
+    if (full && !flushed && node.unwrittenBytes() <= withHalfReserve()) {
       node.held().forEach(held -> node.shard(held.shard()).flushSoon()); // which purges the logs
       flushed = true;
     }

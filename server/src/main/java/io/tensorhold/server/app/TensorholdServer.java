@@ -224,8 +224,7 @@ public final class TensorholdServer implements AutoCloseable {
                                 .formatted(Membership.known(message))));
       }
       ClusterSurvey survey = new ClusterSurvey(node, others::survey, secret, disk);
-      FullDisk fullDisk =
-          new FullDisk(node, survey, () -> available.getAsLong() + reserve.bytes() / 2);
+      FullDisk fullDisk = new FullDisk(node, survey, available, reserve.bytes());
       if (config.training().evictInterval() > 0) {
         add(
             new RowEvictor(

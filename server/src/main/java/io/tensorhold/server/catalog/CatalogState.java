@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.OptionalInt;
 import java.util.OptionalLong;
+import java.util.Set;
 import java.util.function.Function;
 import java.util.function.IntPredicate;
 import java.util.function.Predicate;
@@ -265,6 +266,11 @@ public final class CatalogState {
   /** Deleted models whose blocks can be freed, since no fork reads them any more. */
   public synchronized List<StoredModel> deleting() {
     return models.unread();
+  }
+
+  /** By each deleted model that forks still read, all versions that these depend on. */
+  public synchronized Map<StoredModel, Set<Long>> readVersionsOfDeleted() {
+    return models.readVersionsOfDeleted();
   }
 
   /** Deleted versions whose blocks can be freed, since no fork reads them any more. */

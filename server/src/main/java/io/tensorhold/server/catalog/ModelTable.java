@@ -16,6 +16,7 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -260,6 +261,18 @@ final class ModelTable {
   /** Deleted models that no fork depends on. */
   List<StoredModel> unread() {
     return models(deleting).stream().filter(model -> forksOf(model).isEmpty()).toList();
+  }
+
+  /** By each of the other deleted models, all versions that its forks depend on. */
+  Map<StoredModel, Set<Long>> readVersionsOfDeleted() {
+    Map<StoredModel, Set<Long>> read = new LinkedHashMap<>();
+    for (StoredModel model : models(deleting)) {
+      for (StoredModel fork : forksOf(model)) {
+        Set<Long> versions = read.computeIfAbsent(model, _ -> new HashSet<>());
+        fork.parents().forEach(parent -> versions.add(parent.getVersion()));
+      }
+    }
+    return read;
   }
 
   /**

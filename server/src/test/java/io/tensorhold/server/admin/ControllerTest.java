@@ -45,7 +45,7 @@ class ControllerTest {
   }
 
   private Controller controller(ClusterNode node, ClusterSurvey survey, LongSupplier space) {
-    return new Controller(node, survey, new FullDisk(node, survey, space), secret);
+    return new Controller(node, survey, new FullDisk(node, survey, space, 0), secret);
   }
 
   @Test
@@ -124,11 +124,13 @@ class ControllerTest {
             }
             return 1L << 30;
           };
-      try (CleanupJobs jobs = new CleanupJobs(node, new FullDisk(node, survey(node), failsOnce))) {
+      try (CleanupJobs jobs =
+          new CleanupJobs(node, new FullDisk(node, survey(node), failsOnce, 0))) {
         assertThat(jobs.work(List.of(0), tasks))
             .singleElement()
             .asString()
             .contains("first", "a row is damaged");
+        assertThat(jobs.work(List.of(0), tasks)).as("it is not tried again at once").hasSize(1);
       }
 
       assertThat(tasks).extracting(task -> task.done(node.shard(0))).containsExactly(false, true);

@@ -27,7 +27,7 @@ class FullDiskTest {
       assertThat(node.unwrittenBytes()).isBetween(1L << 20, 2L << 20);
 
       AtomicLong space = new AtomicLong();
-      FullDisk disk = new FullDisk(node, survey(node, () -> true), space::get);
+      FullDisk disk = new FullDisk(node, survey(node, () -> true), space::get, 0);
       disk.relieve();
       space.set(2 << 20);
       disk.relieve();
@@ -41,7 +41,7 @@ class FullDiskTest {
   void writesAreTakenAsSoonAsTheOwnDiskHasSpace(@TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       AtomicBoolean full = new AtomicBoolean(true);
-      FullDisk disk = new FullDisk(server.node(), survey(server.node(), full::get), () -> 0);
+      FullDisk disk = new FullDisk(server.node(), survey(server.node(), full::get), () -> 0, 0);
       assertThat(disk.refusesWrites()).isTrue();
       disk.relieve();
 

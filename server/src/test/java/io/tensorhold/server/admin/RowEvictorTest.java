@@ -2,11 +2,13 @@ package io.tensorhold.server.admin;
 
 import static java.util.concurrent.CompletableFuture.failedFuture;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.StoredModel;
@@ -17,6 +19,7 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.shard.ParameterRecords;
+import io.tensorhold.server.shard.command.Command.EvictRows;
 import io.tensorhold.server.shard.command.Command.TakeRows;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.Command.VersionChange.Kind;
@@ -27,12 +30,15 @@ import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.Push.Tag;
 import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.row.RowScan;
+import io.tensorhold.server.store.AheadMark;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
 import java.nio.file.Path;
+import java.util.Arrays;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -42,6 +48,8 @@ import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class RowEvictorTest {
   private static final long ROW = 5;
@@ -103,12 +111,13 @@ class RowEvictorTest {
 
   /**
    * A table, a fork that has evicted its row, and a fork of that one. When the first is deleted,
-   * the older fork takes over what it reads there before the other does.
+   * the older fork takes over what it reads there before the other does, unless it lacks space.
    */
-  @Test
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
   @org.junit.jupiter.api.Tag("long")
-  void evictedRowsDoNotComeBackInForksWhenTombstonesAreRemoved(@TempDir Path folder)
-      throws IOException {
+  void evictedRowsDoNotComeBackInForksWhenTombstonesAreRemoved(
+      boolean inOrder, @TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       ClusterNode node = server.node();
       Model first = create(node, "first", 0, 0);
@@ -121,7 +130,8 @@ class RowEvictorTest {
       node.catalog().append(delete.build()).join();
 
       ShardLog shard = node.shard(0);
-      for (PendingFlatten due : node.catalog().state().pendingFlattens()) {
+      List<PendingFlatten> pending = node.catalog().state().pendingFlattens();
+      for (PendingFlatten due : inOrder ? pending : pending.reversed()) {
         new FlattenTask(due, node.catalog().state()).work(shard, bytes -> {});
         AtomicLong minutes = new AtomicLong(); // one pass for each reading of the clock
         try (RowEvictor _ =
@@ -151,10 +161,70 @@ class RowEvictorTest {
       new FlattenTask(node.catalog().state().pendingFlattens().getFirst(), node.catalog().state())
           .work(shard, _ -> {});
       assertThat(rows(shard, second)).isEqualTo(2);
-      try (RowScan own = shard.state().rows().scanOwn(table(second), 0)) {
+      try (RowScan own = shard.state().rows().scanOwn(table(second), 0, Long.MIN_VALUE)) {
         assertThat(own.next()).isOne();
         assertThat(own.key(0)).isEqualTo(2);
       }
+    }
+  }
+
+  @Test
+  @org.junit.jupiter.api.Tag("long")
+  void flattenGoesOnWhereItHasFailed(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model base = create(node, "base", 0, 0);
+      long[] keys = LongStream.range(0, 4L * EvictRows.MOST - 100).toArray();
+      append(node, EntryFormat.register(table(base)));
+      for (int from = 0; from < keys.length; from += 10_000) {
+        long[] some = Arrays.copyOfRange(keys, from, Math.min(keys.length, from + 10_000));
+        MemorySegment rows = MemorySegment.ofArray(new float[some.length]);
+        Tag tag = new Tag(1, ++seq, seq);
+        long id = table(base).id();
+        append(
+            node,
+            EntryFormat.step(null, new RowPush(tag, Operation.ASSIGN, id, Codec.F32, some, rows)));
+      }
+      Model fork = create(node, "fork", base.getId(), seal(node, base));
+      CatalogCommand.Builder delete = CatalogCommand.newBuilder();
+      delete.getDeleteBuilder().setName("base").setFlatten(true);
+      node.catalog().append(delete.build()).join();
+      CatalogState catalog = node.catalog().state();
+      FlattenTask task = new FlattenTask(catalog.pendingFlattens().getFirst(), catalog);
+
+      for (int attempt = 0; attempt < 4 && !task.done(node.shard(0)); attempt++) {
+        AtomicLong checks = new AtomicLong(); // no attempt gets to more than two entries of rows
+        var _ =
+            catchThrowable(
+                () ->
+                    task.work(node.shard(0), _ -> Objects.checkIndex(checks.getAndIncrement(), 4)));
+      }
+
+      assertThat(task.done(node.shard(0))).isTrue();
+      assertThat(rows(node.shard(0), fork)).isEqualTo(keys.length);
+    }
+  }
+
+  /** Each replica would have other rows that are newer than the flush. */
+  @Test
+  @org.junit.jupiter.api.Tag("long")
+  void replicaHasNoChecksumWhileItsRowsAreAheadOfTheFlush(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "m", 0, 0);
+      push(node, model, Operation.ASSIGN, 1);
+      var next = new AheadMark.Entry(1, node.applied(0) + 2);
+      var _ =
+          node.measure(
+              store -> {
+                store.ahead().raise(next);
+                return 0;
+              });
+      assertThat(node.shard(0).checksum().value()).isZero();
+
+      push(node, model, Operation.ASSIGN, 2);
+      push(node, model, Operation.ASSIGN, 3);
+      assertThat(node.shard(0).checksum().value()).isNotZero();
     }
   }
 
@@ -279,7 +349,7 @@ class RowEvictorTest {
   private static int rows(ShardLog shard, Model model) {
     ParameterRecord table = shard.state().parameter(table(model).id());
     try (RowScan rows = shard.state().rows().scan(table, Long.MIN_VALUE)) {
-      return rows.next();
+      return IntStream.generate(rows::next).takeWhile(found -> found > 0).sum();
     }
   }
 

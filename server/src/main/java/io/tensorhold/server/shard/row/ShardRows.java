@@ -171,8 +171,8 @@ public final class ShardRows {
    * A scan of the rows and tombstones that a table itself had in a version, without those that it
    * inherited. It fails at a lost row; the caller closes it.
    */
-  public RowScan scanOwn(ParameterRecord table, long version) {
-    return new RowScan(this, table, version, Long.MIN_VALUE, RowScan.OWN);
+  public RowScan scanOwn(ParameterRecord table, long version, long from) {
+    return new RowScan(this, table, version, from, RowScan.OWN);
   }
 
   /**
