@@ -179,7 +179,7 @@ final class GoneRanks {
     TreeMap<Integer, Mark> known = marks.get(model);
     if (known != null
         && earliest.isEmpty()
-        && abreast(known)
+        && (abreast(known) || (known.containsKey(rank) && allFinished(known)))
         && known.values().stream().noneMatch(one -> one.continuedBy(request))) {
       known.clear(); // the next job begins with all ranks
     }
@@ -224,8 +224,12 @@ final class GoneRanks {
 
   /** Whether all have finished as many rounds. */
   private static boolean abreast(Map<Integer, Mark> known) {
-    return known.values().stream().allMatch(Mark::finished)
+    return allFinished(known)
         && known.values().stream().mapToInt(Mark::count).distinct().count() <= 1;
+  }
+
+  private static boolean allFinished(Map<Integer, Mark> known) {
+    return known.values().stream().allMatch(Mark::finished);
   }
 
   /**

@@ -12,6 +12,7 @@ import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.TimeUnit;
 import java.util.function.IntFunction;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -104,6 +105,21 @@ class EpochsTest extends ThreeRanks {
     pass(2);
 
     assertThat(finished()).as("it has a third epoch to come").doesNotContain(second.getRank());
+  }
+
+  @Test
+  void nextJobWaitsForAllRanksThoughOneHasJoinedOnceMore() {
+    IntStream.range(0, RANKS)
+        .mapToObj(this::joinOwnProcess)
+        .toList()
+        .forEach(one -> end(one, true));
+    workers.finishWithoutSteps(joinOwnProcess(0), 10).join();
+
+    var request = JoinModelRequest.newBuilder().setModelId(model).setRank(1).setLeaseMs(3_600_000);
+    workers.join(request.setLabel("next job").setProcess(99).build(), 1, "").join();
+    pass(600);
+
+    assertThat(finished()).isEmpty();
   }
 
   @Test
