@@ -258,10 +258,16 @@ public final class ShardState implements ShardLock, AutoCloseable {
     List<SessionRange> known =
         sessions.stream()
             .filter(one -> !SessionNumber.plain(one))
-            .filter(one -> metadata.sessions.contains(one) || overlay.contains(one))
+            .filter(this::knows)
             .map(SessionRange::of)
             .toList();
     return known.isEmpty() ? null : EntryFormat.forget(known);
+  }
+
+  /** Whether pushes of a session are recorded. */
+  public synchronized boolean knows(long session) {
+    requireOpen();
+    return metadata.sessions.contains(session) || overlay.contains(session);
   }
 
   /** Sessions that take space which others may need, and have been idle since the last call. */

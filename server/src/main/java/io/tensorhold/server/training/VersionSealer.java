@@ -3,19 +3,23 @@ package io.tensorhold.server.training;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.ModelSizes;
 import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.raft.Leadership;
+import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.shard.command.Command.VersionChange;
 import io.tensorhold.server.shard.command.ParameterRecord;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.ShardHash;
 import java.util.Map;
 import java.util.OptionalLong;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.IntFunction;
+import java.util.stream.Collectors;
 
 /**
  * The sealing of versions on the shards that this server leads, in three phases: prepare, hold the
@@ -31,13 +35,34 @@ public final class VersionSealer {
   }
 
   /**
-   * Completes when a shard has applied the entries of former leaders, before any push is held.
+   * A shard before any push is held.
    *
-   * @return the term, for {@link #hold}
+   * @param term for {@link #hold}
+   * @param unheard sessions of the model's workers of which it has applied no push
    */
-  public CompletableFuture<Long> prepare(int shard) {
+  public record Preparation(long term, Steps steps, Set<Long> unheard) {}
+
+  /** Completes when a shard has applied the entries of former leaders. */
+  public CompletableFuture<Preparation> prepare(long modelId, int shard) {
     long term = node.shard(shard).leadership().requireLeads().term();
-    return node.shard(shard).fence().thenApply(led -> term);
+    return node.shard(shard)
+        .fence()
+        .thenApplyAsync(_ -> preparation(modelId, shard, term), Thread::startVirtualThread);
+  }
+
+  private Preparation preparation(long modelId, int shard, long term) {
+    ShardState state = node.shard(shard).state();
+    Set<Long> unheard =
+        node.catalog().state().workers(modelId).values().stream()
+            .map(WorkerSession::getSession)
+            .filter(session -> !state.knows(session))
+            .collect(Collectors.toSet());
+    Model model = unheard.isEmpty() ? null : node.catalogCache().model(modelId, true).model();
+    if (model == null || !isTogether(model, shard)) {
+      return new Preparation(term, Steps.NONE, unheard);
+    }
+    long begun = state.overlay().begunStep(ParameterIds.of(model).first());
+    return new Preparation(term, steps(model, shard, begun), unheard);
   }
 
   /**
@@ -46,7 +71,9 @@ public final class VersionSealer {
    * @param begun the latest of which it has applied a part
    * @param closed the latest that is complete; empty if the shard has no part of the model's steps
    */
-  public record Steps(long begun, OptionalLong closed) {}
+  public record Steps(long begun, OptionalLong closed) {
+    private static final Steps NONE = new Steps(0, OptionalLong.empty());
+  }
 
   /**
    * Begins to hold the pushes to a model on a shard.
@@ -58,23 +85,26 @@ public final class VersionSealer {
     if (!leadership.leads() || leadership.term() != term) {
       throw leadership.notLeader();
     }
-    boolean together = model.getSpec().getConsistency() == Consistency.BSP && stepsOn(model, shard);
+    boolean together = isTogether(model, shard);
     ParameterIds ids = ParameterIds.of(model);
     VersionChange seal = new VersionChange(kind(model), version, ids.first(), ids.last());
     Map<Long, ParameterRecord> records = node.catalogCache().model(model.getId(), true).records();
     long begun = shards.apply(shard).hold(model, records, term, seal, together);
-    long inherited =
-        together
-            ? ForkedSteps.lastTogether(model, node.catalog().state(), node.shard(shard).state())
-            : 0;
+    return together ? steps(model, shard, begun) : Steps.NONE;
+  }
+
+  private boolean isTogether(Model model, int shard) {
+    return model.getSpec().getConsistency() == Consistency.BSP && stepsOn(model, shard);
+  }
+
+  private Steps steps(Model model, int shard, long begun) {
+    ShardState state = node.shard(shard).state();
+    long inherited = ForkedSteps.lastTogether(model, node.catalog().state(), state);
     if (inherited > 0 && begun <= inherited) { // a claim has closed them, and no worker sent them
       begun = Math.min(begun, model.getSpec().getMadeSteps(0));
     }
-    return new Steps(
-        begun,
-        together
-            ? OptionalLong.of(node.shard(shard).state().overlay().closedStep(ids.first()))
-            : OptionalLong.empty());
+    long closed = state.overlay().closedStep(ParameterIds.of(model).first());
+    return new Steps(begun, OptionalLong.of(closed));
   }
 
   /** In tables that evict rows by age, assigning what a row has makes it young again. */

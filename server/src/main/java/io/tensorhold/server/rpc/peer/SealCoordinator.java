@@ -6,6 +6,7 @@ import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ModelSpec;
 import io.tensorhold.proto.v1.SealVersionRequest;
+import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.proto.v1.Version;
 import io.tensorhold.proto.v1.VersionState;
 import io.tensorhold.proto.v1.WorkerSession;
@@ -17,22 +18,29 @@ import io.tensorhold.server.raft.ClusterLogs;
 import io.tensorhold.server.rpc.peer.ClusterClient.Address;
 import io.tensorhold.server.rpc.sealing.Held;
 import io.tensorhold.server.rpc.sealing.HoldRequest;
+import io.tensorhold.server.rpc.sealing.Prepared;
 import io.tensorhold.server.rpc.sealing.SealRequest;
 import io.tensorhold.server.rpc.sealing.SealingGrpc;
 import io.tensorhold.server.rpc.sealing.SealingGrpc.SealingBlockingStub;
 import io.tensorhold.server.training.VersionSealer;
+import io.tensorhold.server.training.VersionSealer.Preparation;
 import io.tensorhold.server.training.VersionSealer.Steps;
+import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.OptionalLong;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -42,6 +50,11 @@ import org.jspecify.annotations.Nullable;
  */
 public final class SealCoordinator {
   private static final int SECONDS = 12;
+
+  /** Time for workers that have just joined to complete the step that former ones have begun. */
+  private static final Duration RESUMING = Duration.ofSeconds(10);
+
+  private static final Duration POLL = Duration.ofMillis(200);
 
   private final ClusterLogs node;
   private final VersionSealer seals;
@@ -87,15 +100,14 @@ public final class SealCoordinator {
     try (ExecutorService executor = Executors.newVirtualThreadPerTaskExecutor()) {
       List<Leader> leaders = leaders(channels);
       try {
-        each(executor, leaders, leader -> leader.prepare(version));
+        long left = prepare(model, () -> each(executor, leaders, one -> one.prepare(version)));
         // One that leaves while this goes on has made its step, or it is made without it.
         boolean deserted = isDeserted(model);
         List<Steps> steps = hold(leaders, model, version);
         deserted &= isDeserted(model); // one that has joined meanwhile may have begun a step
-        long begun = steps.stream().mapToLong(Steps::begun).max().orElse(0);
-        long closed =
-            steps.stream().flatMapToLong(one -> one.closed().stream()).min().orElse(begun);
-        boolean unfinished = deserted && closed < begun;
+        long begun = begun(steps);
+        long closed = closed(steps);
+        boolean unfinished = (deserted || begun == left) && closed < begun;
         each(executor, leaders, leader -> leader.seal(version, begun, unfinished));
         long step = unfinished ? closed : begun;
         CatalogCommand.Builder sealed = CatalogCommand.newBuilder();
@@ -116,6 +128,44 @@ public final class SealCoordinator {
     } finally {
       channels.values().forEach(ManagedChannel::shutdownNow);
     }
+  }
+
+  private static long begun(List<Steps> shards) {
+    return shards.stream().mapToLong(Steps::begun).max().orElse(0);
+  }
+
+  private static long closed(List<Steps> shards) {
+    return shards.stream().flatMapToLong(one -> one.closed().stream()).min().orElse(begun(shards));
+  }
+
+  /**
+   * Prepares all shards, and waits a while if former workers have left a step half made. Their
+   * successors may make it only after this seal, as a job does that saves when it resumes.
+   *
+   * @return that step if it is still half made; else 0
+   */
+  private long prepare(Model model, Supplier<List<Preparation>> all) {
+    long ends = System.nanoTime() + RESUMING.toNanos();
+    long left = leftStep(model, all.get());
+    while (left != 0 && System.nanoTime() - ends < 0) {
+      LockSupport.parkNanos(POLL.toNanos());
+      left = leftStep(model, all.get()) == left ? left : 0;
+    }
+    return left;
+  }
+
+  /** A half made step that needs a worker of which no shard has applied anything; else 0. */
+  private long leftStep(Model model, List<Preparation> shards) {
+    Collection<WorkerSession> workers = node.catalog().state().workers(model.getId()).values();
+    long unheard =
+        workers.stream()
+            .filter(one -> !one.getAlone())
+            .filter(one -> shards.stream().allMatch(s -> s.unheard().contains(one.getSession())))
+            .count();
+    boolean proceeds = model.getSpec().getOnStraggler() == StragglerPolicy.PROCEED;
+    List<Steps> steps = shards.stream().map(Preparation::steps).toList();
+    boolean needed = unheard > 0 && (!proceeds || unheard == workers.size());
+    return needed && closed(steps) == begun(steps) - 1 ? begun(steps) : 0;
   }
 
   /** Whether a model has no worker that could complete a step. */
@@ -202,8 +252,8 @@ public final class SealCoordinator {
 
   /** The leader of a shard, here or on another server. */
   private interface Leader {
-    /** Connects, and does what may take long, before any push is held; returns the term. */
-    long prepare(Version version);
+    /** Connects, and does what may take long, before any push is held. */
+    Preparation prepare(Version version);
 
     Steps hold(Model model, Version version);
 
@@ -230,9 +280,10 @@ public final class SealCoordinator {
     }
 
     @Override
-    public long prepare(Version version) {
-      term = seals.prepare(shard).join();
-      return term;
+    public Preparation prepare(Version version) {
+      Preparation prepared = seals.prepare(version.getModelId(), shard).join();
+      term = prepared.term();
+      return prepared;
     }
 
     @Override
@@ -276,9 +327,11 @@ public final class SealCoordinator {
     }
 
     @Override
-    public long prepare(Version version) {
-      term = stub().prepare(request(version).build()).getTerm();
-      return term;
+    public Preparation prepare(Version version) {
+      Prepared prepared = stub().prepare(request(version).build());
+      term = prepared.getTerm();
+      return new Preparation(
+          term, steps(prepared.getSteps()), Set.copyOf(prepared.getUnheardList()));
     }
 
     @Override
@@ -294,6 +347,10 @@ public final class SealCoordinator {
                       .setCatalogIndex(model.getCatalogIndex())
                       .setTerm(term)
                       .build());
+      return steps(held);
+    }
+
+    private static Steps steps(Held held) {
       return new Steps(
           held.getStep(),
           held.hasClosed() ? OptionalLong.of(held.getClosed()) : OptionalLong.empty());

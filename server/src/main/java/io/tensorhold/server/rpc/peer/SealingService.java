@@ -36,8 +36,14 @@ public final class SealingService extends SealingGrpc.SealingImplBase {
             return node.catalog().fence().thenApply(current -> Prepared.getDefaultInstance());
           }
           return seals
-              .prepare(request.getShard())
-              .thenApply(term -> Prepared.newBuilder().setTerm(term).build());
+              .prepare(request.getModelId(), request.getShard())
+              .thenApply(
+                  shard ->
+                      Prepared.newBuilder()
+                          .setTerm(shard.term())
+                          .setSteps(held(shard.steps()))
+                          .addAllUnheard(shard.unheard())
+                          .build());
         });
   }
 
@@ -51,12 +57,15 @@ public final class SealingService extends SealingGrpc.SealingImplBase {
               node.catalogCache()
                   .model(request.getModelId(), request.getCatalogIndex(), true)
                   .model();
-          VersionSealer.Steps steps =
-              seals.hold(model, request.getShard(), request.getVersion(), request.getTerm());
-          Held.Builder held = Held.newBuilder().setStep(steps.begun());
-          steps.closed().ifPresent(held::setClosed);
-          return held.build();
+          return held(
+              seals.hold(model, request.getShard(), request.getVersion(), request.getTerm()));
         });
+  }
+
+  private static Held held(VersionSealer.Steps steps) {
+    Held.Builder held = Held.newBuilder().setStep(steps.begun());
+    steps.closed().ifPresent(held::setClosed);
+    return held.build();
   }
 
   @Override
