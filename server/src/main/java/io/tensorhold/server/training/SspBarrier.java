@@ -27,6 +27,7 @@ import java.util.Set;
 import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.LongAdder;
 import java.util.function.Function;
 import java.util.function.LongSupplier;
@@ -58,6 +59,9 @@ final class SspBarrier {
   private final Roster roster;
   private final LongSupplier nanos;
   private final List<Held> held = new ArrayList<>();
+
+  /** Those that wait before the log, until they are queued for it: that is after their release. */
+  private final Set<Held> unlogged = ConcurrentHashMap.newKeySet();
 
   /** By session, its unanswered steps with the number of their pushes. */
   private final Map<Long, TreeMap<Long, Integer>> unanswered = new HashMap<>();
@@ -113,13 +117,23 @@ final class SspBarrier {
       if (before.free.isDone()) {
         applied = append(push, term, part);
       } else {
+        unlogged.add(before);
         push.push().retain();
         push.done().complete(new PushAck(0, term, false)); // not logged yet
         applied =
             before
                 .free
-                .thenCompose(free -> append(push, term, part))
-                .whenComplete((done, failure) -> push.push().release());
+                .thenCompose(
+                    free -> {
+                      CompletableFuture<PushAck> queued = append(push, term, part);
+                      unlogged.remove(before);
+                      return queued;
+                    })
+                .whenComplete(
+                    (done, failure) -> {
+                      unlogged.remove(before);
+                      push.push().release();
+                    });
       }
     } catch (RuntimeException e) {
       leave(push);
@@ -169,9 +183,8 @@ final class SspBarrier {
 
   /** A step that overtook one which is about to be released would close it. */
   private void requireEarlierLogged(ClientPush push) {
-    for (Held one : held) {
+    for (Held one : unlogged) {
       if (one.push.session() == push.session()
-          && one.isBeforeLog()
           && one.push.ofStep().number() < push.ofStep().number()) {
         throw new Refusal(Reason.UNAVAILABLE, "an earlier step is not logged yet")
             .lastingUntil(one.free);

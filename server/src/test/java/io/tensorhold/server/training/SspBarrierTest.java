@@ -2,6 +2,7 @@ package io.tensorhold.server.training;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
@@ -24,6 +25,7 @@ import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.wire.StepNeeds;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -97,6 +99,44 @@ class SspBarrierTest {
     assertThat(SspBarrier.base(spec, 2, Map.of(), Map.of())).isEqualTo(100);
     var begun = Map.of(0, new RankProgress(1, 16, 16), 2, new RankProgress(2, 16, 16));
     assertThat(SspBarrier.base(spec, 2, begun, Map.of())).isLessThanOrEqualTo(16);
+  }
+
+  /** Rank 1 sends step 6 ahead when the steps 5 are released, and only rank 0's is queued. */
+  @Test
+  void stepDoesNotOvertakeOneThatIsBeingReleased() {
+    ModelSpec spec =
+        ModelSpec.newBuilder()
+            .setConsistency(Consistency.SSP)
+            .setWorkers(3)
+            .setStaleness(1)
+            .build();
+    try (SimulatedShard shard = new SimulatedShard(folder, (_, _) -> {})) {
+      SspBarrier gate = new SspBarrier(shard, shard, () -> 0);
+      List<Sim> sims = List.of(new Sim(0), new Sim(1), new Sim(2));
+      sims.forEach(sim -> restart(shard, gate, sim, spec, 1));
+      for (Sim sim : sims.subList(0, 2)) {
+        sim.step = 5;
+        sim.seq++;
+        send(shard, gate, sim, spec, 1);
+      }
+      Sim ahead = sims.get(1);
+      List<Throwable> refusals = new ArrayList<>();
+      shard.afterAppend =
+          () -> {
+            shard.afterAppend = () -> {};
+            ahead.step++;
+            ahead.seq++;
+            refusals.add(catchThrowable(() -> send(shard, gate, ahead, spec, 1)));
+          };
+      shard.gone.add(2);
+      gate.sweep();
+      while (!shard.idle()) {
+        shard.commit(true);
+      }
+
+      assertThat(shard.refused).isZero();
+      assertThat(refusals).singleElement().asString().contains("not logged yet");
+    }
   }
 
   private void schedule(SimulatedShard shard, long model, int staleness) {
