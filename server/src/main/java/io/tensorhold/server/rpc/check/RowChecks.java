@@ -245,7 +245,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
               : step(
                   push,
                   RowSteps.pieces(cached, places, header),
-                  crc(header, changed),
+                  withPlace(crc(header, changed), header),
                   crc(header, changed),
                   factors,
                   hyper);
@@ -305,6 +305,16 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
       table.rule().clip(Kernels.best(), push.values(), 0, elements);
       Kernels.best().scale(push.values(), 0, factors.gradientScale(), elements);
     }
+  }
+
+  /** Messages without rows differ only in the rows that they are about. */
+  private static Crc32c withPlace(Crc32c crc, PushRowsHeader header) {
+    if (header.getKeysCount() == 0 && header.hasPieces()) {
+      var pieces = header.getPieces();
+      long[] place = {header.getTableId(), pieces.getFirst(), pieces.getCount(), pieces.getOf()};
+      crc.update(MemorySegment.ofArray(place));
+    }
+    return crc;
   }
 
   private static Crc32c crc(PushRowsHeader header, RowPush push) {
