@@ -371,7 +371,8 @@ class PushStream:
             push.withdraw()  # the server has received all of it
             if push.waits is not None:
                 push.waits.progressed(self._shard)
-            push.taken |= not isinstance(answer, TensorholdError)
+            # Of a step that has run out of time, blocks that all ranks had sent are applied.
+            push.taken |= not isinstance(answer, TensorholdError) or answer.reason == "STEP_FAILED"
             push.end(answer)
 
     def _remove(self, seq: int) -> Push | None:

@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.TreeSet;
 import org.jspecify.annotations.Nullable;
 
 /** The encoder of a session's gradients, with the residuals of error feedback. Thread-safe. */
@@ -22,8 +23,8 @@ final class GradientEncoder {
   private static final ValueLayout.OfFloat F32 =
       ValueLayout.JAVA_FLOAT_UNALIGNED.withOrder(ByteOrder.LITTLE_ENDIAN);
 
-  /** Steps that are not made, and whose blocks are kept for a repetition. */
-  private static final int OPEN_STEPS = 16;
+  /** Most failed steps whose blocks are kept for a repetition. */
+  private static final int FAILED_STEPS = 16;
 
   private record Block(long parameter, int number) {
     static Block of(BlockPart part) {
@@ -59,6 +60,10 @@ final class GradientEncoder {
   }
 
   private final TreeMap<Long, Map<Block, Counted>> open = new TreeMap<>();
+
+  /** Those of the open steps that have failed, and of which shards may have blocks. */
+  private final TreeSet<Long> failed = new TreeSet<>();
+
   private long made;
   private final Kernels kernels = Kernels.best();
   private final Map<Long, MemorySegment> residuals = new TreeMap<>();
@@ -70,6 +75,7 @@ final class GradientEncoder {
     if (!form.errorFeedback()) {
       residuals.clear();
       open.clear();
+      failed.clear();
     }
   }
 
@@ -127,23 +133,32 @@ final class GradientEncoder {
     }
     if (feedback) {
       Map<Parameter, @Nullable MemorySegment> own = new HashMap<>(gradients);
-      memory.beforeClose(() -> undo(own, attempt));
+      memory.beforeClose(() -> fail(step, own, attempt));
     }
     return attempt;
   }
 
   private Map<Block, Counted> countedOf(long step) {
-    Map<Block, Counted> counted = open.computeIfAbsent(step, _ -> new HashMap<>());
-    if (open.size() > OPEN_STEPS) {
-      open.pollFirstEntry();
+    failed.remove(step);
+    return open.computeIfAbsent(step, _ -> new HashMap<>());
+  }
+
+  /** Only failed steps need a limit: the messages of the others hold their blocks anyway. */
+  private synchronized void fail(
+      long step, Map<Parameter, @Nullable MemorySegment> gradients, Attempt attempt) {
+    undo(gradients, attempt);
+    if (attempt.counted.isEmpty()) {
+      open.remove(step, attempt.counted);
+    } else if (open.containsKey(step) && failed.add(step) && failed.size() > FAILED_STEPS) {
+      open.remove(failed.removeFirst());
     }
-    return counted;
   }
 
   /** Notes that a worker's step is made: repetitions up to it change no residual. */
   synchronized void made(long step) {
     made = Math.max(made, step);
     open.headMap(made, true).clear();
+    failed.headSet(made, true).clear();
   }
 
   /**
@@ -169,8 +184,7 @@ final class GradientEncoder {
   }
 
   /** Takes out of the residuals what no shard has of an attempt, whatever was encoded since. */
-  private synchronized void undo(
-      Map<Parameter, @Nullable MemorySegment> gradients, Attempt attempt) {
+  private void undo(Map<Parameter, @Nullable MemorySegment> gradients, Attempt attempt) {
     Set<Block> taken = new HashSet<>();
     // A shard applies all that it has measured with the factors of any one message.
     boolean mayBeScaled = attempt.messages.stream().anyMatch(BlockMessage::mayBeApplied);
