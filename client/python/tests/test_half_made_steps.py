@@ -60,6 +60,38 @@ def test_a_seal_that_runs_out_of_time_names_the_open_step(server, name):
         assert "step 1 has begun" in server.refusal("seal", name, "w", "--timeout=20")
 
 
+@pytest.mark.parametrize("steps_meanwhile", [False, True])
+def test_a_resumed_job_seals_before_its_first_step(client, name, steps_meanwhile):
+    """The seal waits 10 s for the rest of the step, and holds no pushes meanwhile."""
+    kill_in_second_step(client, name, "bsp", 12)
+    with client.join(name, 0) as worker, ThreadPoolExecutor() as pool:
+        sealing = pool.submit(client.versions(name).seal, "v")
+        client.push(name, {NAMES[0]: np.zeros(4, np.float32)}, "add")
+        assert not sealing.done()
+        if steps_meanwhile:
+            worker.step(counting(NAMES))
+        assert sealing.result().step == (2 if steps_meanwhile else 1)
+        if not steps_meanwhile:
+            worker.step(counting(NAMES))
+    assert counts(client, name) == [2] * len(NAMES)
+
+
+def test_tensors_that_miss_a_step_of_the_former_job_are_named(client, name, caplog):
+    sgd = Optimizer("sgd", {"lr": 1})
+    shapes = dict.fromkeys(NAMES, (4,))
+    client.create_model(name, shapes, optimizer=sgd, consistency="bsp", workers=1)
+    former = client.join(name, 0)
+    former.step(counting(NAMES[:1]))
+    former.close()
+
+    with client.join(name, 0) as worker:
+        worker.core.last_step = 0  # as if one shard had lacked the step
+        worker.step(counting(NAMES[:3]))
+    assert counts(client, name)[:3] == [1, 0, 0]
+    assert "miss step 1" in caplog.text
+    assert "t1, t2" in caplog.text
+
+
 def test_a_clipped_job_goes_on_that_left_out_a_step_and_died_in_the_next(client, name, monkeypatch):
     sgd = Optimizer("sgd", {"lr": 1}, clip_norm=1e9)
     shapes = dict.fromkeys(NAMES, (4,))

@@ -343,3 +343,42 @@ def test_a_send_that_is_repeated_adds_to_the_residual_once(client, name, monkeyp
                 worker.send(step, 0, gradients)
         worker.complete(step, {0: gradients})
     assert client.pull(name)["w"].min() == -1
+
+
+def test_step_that_names_a_tensor_of_integers_changes_nothing(client, name):
+    floats = {f"w{i}": np.ones(4, np.float32) for i in range(8)}
+    tensors = {**floats, "count": np.zeros(1, np.int64)}
+    client.create_model(name, tensors, optimizer="sgd")
+    with client.join(name, 0) as worker:
+        with pytest.raises(tensorhold.InvalidError, match="count is"):
+            worker.step({**floats, "count": None})
+        assert all((client.pull(name)[one] == 1).all() for one in floats)
+        worker.step(floats)
+
+
+def test_block_that_is_applied_of_a_failed_message_keeps_its_remainder(client, name):
+    """With one message, no answer but the refusal tells the worker of the step."""
+    sgd = Optimizer("sgd", {"lr": 1})
+    shapes = {"a": [256], "b": [256]}
+    while len((model := client.create_model(name, shapes, optimizer=sgd, **FAILING)).shards()) > 1:
+        client.delete_model(name)
+    first, second = np.random.default_rng(1).standard_normal((2, 256), np.float32)
+    zeros = np.zeros(256, np.float32)
+    codec = tensorhold.GradientCodec("sign1", True)
+    with client.join(name, 0, gradients=codec) as worker, client.join(name, 1) as late:
+        step = late.begin(late.plan([[model["a"]], [model["b"]]]))
+        late.send(step, 0, {"a": zeros})
+        with pytest.raises(tensorhold.StepError, match="STEP_FAILED"):
+            worker.step({"a": first, "b": first})
+        rest = (
+            lambda: worker.step({"a": second, "b": second}),
+            lambda: late.complete(step, {1: {"b": zeros}}),
+        )
+        together(lambda rank: rest[rank](), 2)
+        worker.encode_gradients(tensorhold.GradientCodec("f32", True))  # sends the residual
+        nothing = {"a": zeros, "b": zeros}
+        together(lambda rank: (worker, late)[rank].step(nothing), 2)
+
+    values = client.pull(name)
+    np.testing.assert_allclose(-2 * values["a"], first, atol=1e-5)
+    np.testing.assert_allclose(-2 * values["b"], second, atol=1e-5)

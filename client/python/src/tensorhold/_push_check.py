@@ -55,6 +55,12 @@ def require_optimizer(of: Parameter | Table) -> None:
         )
 
 
+def require_computable(tensor: Parameter) -> None:
+    """Raises InvalidError for a tensor, such as one of integers, that takes no gradients."""
+    if not tensor.computable:
+        raise error("DTYPE_INVALID", f"{tensor.name} is {tensor.dtype}: it takes no gradients")
+
+
 def require_no_step(model: Model, names: Container[str]) -> None:
     """Raises InvalidError for a tensor whose gradients need the number of a worker's step."""
     for spec in (one for one in model.spec.parameters if one.name in names):

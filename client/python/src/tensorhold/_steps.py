@@ -21,7 +21,7 @@ from tensorhold._loop import first_ended, in_thread, together, uninterrupted
 from tensorhold._model import Model, Table
 from tensorhold._overwritten import Overwritten
 from tensorhold._push import Push, Updated
-from tensorhold._push_check import check_rows, require_optimizer
+from tensorhold._push_check import check_rows, require_computable, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
 from tensorhold._two_phase import (
@@ -189,6 +189,7 @@ class StepCore:
         """Whether it was refused for a damaged block; the program mends that, and repeats it."""
         self._used = False
         """Whether it was given anything, or was to be made."""
+        self._is_trainable = False
         self._clips = clips_alone(model)
         self._header = data_pb2.PushHeader(
             model_id=model.id,
@@ -299,7 +300,7 @@ class StepCore:
 
     def checked(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
-        self._used = True
+        self._use()
         named = _by_own_names(self._model, gradients)
         self._given.update(name for name, gradient in named.items() if gradient is not None)
         flat = {}
@@ -307,8 +308,16 @@ class StepCore:
             if (gradient := named.get(parameter.name)) is not None:
                 values = self._encoder.check(parameter, gradient)
                 flat[parameter.id] = self._overwritten.apart(values)
-            require_optimizer(parameter)
         return flat
+
+    def _use(self) -> None:
+        """Refuses the whole step for a tensor that its shards would refuse, even without values."""
+        self._used = True
+        if not self._is_trainable:
+            for parameter in (one for bucket in self._plan.buckets for one in bucket):
+                require_computable(parameter)
+                require_optimizer(parameter)
+            self._is_trainable = True
 
     def send_checked(self, bucket: int, flat: Gradients) -> None:
         """Does what `send` does, with what `checked` has returned."""
@@ -437,8 +446,8 @@ class StepCore:
 
     async def run(self) -> None:
         """Pushes the rest, and waits until every shard has made the step."""
-        self._used = True
         try:
+            self._use()
             if lacking := self._lacking():
                 self.add_rows({one.name: ([], np.empty((0, one.dim), "f4")) for one in lacking})
             await together(*self._encodes)
@@ -573,6 +582,23 @@ class StepCore:
         else:
             return
         warnings.warn(f'a step of model "{model.name}" {what}', stacklevel=1)
+
+    def _warn_of_missed(self) -> None:
+        """Names the tensors in messages to shards that had made the step without some of them."""
+        missed = {
+            (push.shard, push.header.part)
+            for push in self._pushes
+            if isinstance(push.answer, data_pb2.PushResponse) and push.answer.missed
+        }
+        if missed:
+            messages = (one for bucket in self._buckets for one in bucket)
+            blocks = (one.blocks for one in messages if (one.shard, one.part) in missed)
+            names = sorted({part.parameter.name for parts in blocks for part in parts})
+            logger.warning(
+                'tensors of model "%s" miss step %d: shards had made it without them, in an '
+                "earlier attempt or job. They are among %s",
+                self._model.name, self.number, ", ".join(names[:10]) + ", …" * (len(names) > 10),
+            )  # fmt: skip
 
     def _log_if_partial(self, fate: str) -> None:
         """Tells once that the servers may have applied some of its messages."""

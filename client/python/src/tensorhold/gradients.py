@@ -13,6 +13,7 @@ from tensorhold import _kernels
 from tensorhold._arrays import Array, checked, first_nonfinite, memory
 from tensorhold._blocks import BlockPart, Message, messages
 from tensorhold._model import Model, Parameter
+from tensorhold._push_check import require_computable
 from tensorhold._specs import codec_of
 from tensorhold.codecs import Codec, decode, encode
 from tensorhold.errors import error
@@ -115,10 +116,7 @@ class Encoder:
             InvalidError: DTYPE_INVALID, SHAPE_INVALID; NONFINITE, unless the model takes it and no
                 residual would keep it; also for a value that the codec would make infinite.
         """
-        if not parameter.computable:
-            raise error(
-                "DTYPE_INVALID", f"{parameter.name} is {parameter.dtype}: it takes no gradients"
-            )
+        require_computable(parameter)
         if self.codec.fraction < 1 and parameter.optimizer == "average":
             raise error(
                 "CODEC_INVALID",

@@ -534,6 +534,7 @@ class WorkerCore:
             logger.warning("step %d is made without its keys' texts: %s", step.number, failure)
         self.records.append(step.record())
         del self.records[:-RECORDS]
+        step._warn_of_missed()
         step._warn_of_dropped(replaced)
 
     async def retry(self) -> None:

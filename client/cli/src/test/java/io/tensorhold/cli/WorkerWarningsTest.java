@@ -35,6 +35,22 @@ class WorkerWarningsTest {
         .isEqualTo(expected);
   }
 
+  /** Each repetition is also warned of as a step that changes nothing. */
+  @ParameterizedTest
+  @CsvSource({"a,1", "b,2"})
+  void tensorThatMissesAStepOfTheFormerJob(String tensor, int expected) {
+    NewModel spec = new NewModel("missed " + tensor).tensor("a", 1).tensor("b", 1);
+    ModelHandle model = client.create(spec.optimizer("sgd", Map.of()).bsp(1));
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    try (Worker former = client.joinModel(model.name(), 0, 0)) {
+      former.step(1, Map.of(model.parameter("a"), one)).join();
+    }
+    try (Worker worker = client.joinModel(model.name(), 0, 0)) {
+      Runnable step = () -> worker.step(1, Map.of(model.parameter(tensor), one)).join();
+      assertThat(warnings(Worker.class, step)).isEqualTo(expected);
+    }
+  }
+
   @Test
   void stepsOfAWorkersSession() {
     ModelHandle model =

@@ -10,11 +10,16 @@ import java.util.List;
 import java.util.Map;
 import java.util.SortedSet;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** Checks and encodes the steps of a worker's session, and cuts them into messages. Thread-safe. */
 final class StepSender {
+  private static final Logger logger = LoggerFactory.getLogger(Worker.class);
+
   private final ClusterConnection cluster;
   private final PushSender sender;
   private final GradientEncoder gradients;
@@ -95,20 +100,33 @@ final class StepSender {
     boolean twoPhases = TwoPhaseStep.needed(model);
     boolean afterCancelled = !bsp && progress.followsCancelled(step.step());
     // Rows and blocks take different streams: a step must not overtake the one before.
-    return sender.step(
-        twoPhases || !model.tables().isEmpty(),
-        step.updated() != null,
-        afterCancelled || progress.followsRepetition(step.step()),
-        bsp || afterCancelled || progress.followsFailed(),
-        messages,
-        () -> {
-          if (twoPhases) {
-            return TwoPhaseStep.send(model, messages, sender, cluster);
-          }
-          return bsp || model.tables().isEmpty()
-              ? submitStep(messages, bsp && model.checkpointed())
-              : submitOwnStep(messages, messages.size() - rows.size());
-        });
+    CompletableFuture<PushResult> made =
+        sender.step(
+            twoPhases || !model.tables().isEmpty(),
+            step.updated() != null,
+            afterCancelled || progress.followsRepetition(step.step()),
+            bsp || afterCancelled || progress.followsFailed(),
+            messages,
+            () -> {
+              if (twoPhases) {
+                return TwoPhaseStep.send(model, messages, sender, cluster);
+              }
+              return bsp || model.tables().isEmpty()
+                  ? submitStep(messages, bsp && model.checkpointed())
+                  : submitOwnStep(messages, messages.size() - rows.size());
+            });
+    return bsp ? made.whenComplete((_, _) -> warnIfMissed(model, step, ofBlocks)) : made;
+  }
+
+  private static void warnIfMissed(ModelHandle model, Step step, List<BlockMessage> messages) {
+    if (messages.stream()
+        .map(message -> message.acknowledged)
+        .anyMatch(ack -> ack.state() == Future.State.SUCCESS && ack.resultNow().getMissed())) {
+      logger.warn(
+          "some tensors of model \"{}\" miss step {}: shards had made it without them before this worker joined",
+          model.name(),
+          step.step());
+    }
   }
 
   /**

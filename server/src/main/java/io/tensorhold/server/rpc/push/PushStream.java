@@ -363,7 +363,8 @@ public abstract class PushStream<H extends Message> implements StreamObserver<Fr
             .setLogIndex(ack.logIndex())
             .setTerm(ack.term())
             .setDuplicate(ack.duplicate())
-            .setSkipped(ack.skipped());
+            .setSkipped(ack.skipped())
+            .setMissed(ack.missed());
     if (ack.rounds() instanceof PushAck.Rounds(boolean waited, boolean behind)) {
       response.setWaitedForRound(waited).setBehindRound(behind);
     }

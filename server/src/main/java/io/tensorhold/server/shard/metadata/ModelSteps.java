@@ -434,9 +434,16 @@ public final class ModelSteps {
     return step == closed.whole()
         && step == closed.latest()
         && !closed.hasMessages() // those are known by their numbers alone
-        && !closed.contents.isEmpty() // a checkpoint may have left them out
+        && (!closed.contents.isEmpty() || wasEmpty(step)) // else a checkpoint has left them out
         && push instanceof BlockPush
         && !closed.contents.hasAll(push);
+  }
+
+  /** Whether ranks have made the latest step here with empty messages alone. */
+  private boolean wasEmpty(long step) {
+    return members == null
+        && ranks.values().stream()
+            .anyMatch(rank -> rank.progress.latest() == step && rank.progress.hasMessages());
   }
 
   /** The scale factors of a step, if it is the latest one that has any. */

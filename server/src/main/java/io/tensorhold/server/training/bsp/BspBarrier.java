@@ -115,7 +115,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
         if (objection == null) {
           throw PushRefusals.unknownStep();
         }
-        answer(key, push, objection);
+        answer(key, push, objection, false);
         return push.done();
       }
     } catch (RuntimeException e) {
@@ -162,10 +162,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
     }
   }
 
-  private void answer(BspStep.Key key, ClientPush push, Outcome objection) {
+  private void answer(BspStep.Key key, ClientPush push, Outcome objection, boolean missed) {
     try {
       PushAck ack = PushAck.of(objection, 0, key.term());
-      push.done().complete(locked(() -> memory.repeated(key, ack)));
+      push.done().complete(locked(() -> memory.repeated(key, missed ? ack.asMissed() : ack)));
     } catch (Refusal refused) {
       push.done().completeExceptionally(refused);
       if (objection == Outcome.CLOSED) {
@@ -256,12 +256,10 @@ public final class BspBarrier implements GradientBuffer.Holder {
     BitSet applied = BspStep.applied(sink.state().overlay(), push);
     if (!late) {
       Outcome objection = objection(key, push);
-      if (objection == Outcome.DUPLICATE && memory.isUnlikeOthers(key, push)) {
-        throw BspStep.unlike(push);
-      }
+      boolean missed = objection == Outcome.DUPLICATE && memory.misses(key, push);
       if (objection != null) {
         return () -> {
-          answer(key, push, objection);
+          answer(key, push, objection, missed);
           buffer.release(push);
         };
       }

@@ -118,11 +118,13 @@ final class StepMemory {
   }
 
   /**
-   * Whether a step was made without something that a push has. A former job's step does not count:
-   * the next job must get past it on all shards, whatever it trains. Nor does a step that was left
-   * out, of which the shard has a part at most.
+   * Whether a step was made without something that a push has. A step that was left out, of which
+   * the shard has a part at most, does not count.
+   *
+   * @throws Refusal if so, unless the step is a former worker's: the next job must get past it on
+   *     all shards, whatever it trains
    */
-  boolean isUnlikeOthers(BspStep.Key key, ClientPush push) {
+  boolean misses(BspStep.Key key, ClientPush push) {
     if (sink.state().overlay().isSkippedByFormer(key.model(), key.number(), push.rank())) {
       return false;
     }
@@ -141,7 +143,8 @@ final class StepMemory {
             push.spec().getName(),
             push.rank());
       }
-      return false;
+    } else if (unlike) {
+      throw BspStep.unlike(push);
     }
     return unlike;
   }

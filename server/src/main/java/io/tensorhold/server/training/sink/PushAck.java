@@ -19,6 +19,7 @@ import org.jspecify.annotations.Nullable;
  * @param factors scale factors of its step, if it has some and they are known
  * @param rounds of a QUORUM model's gradient; null: it is none
  * @param skipped whether a rank has asked that its step changes nothing
+ * @param missed whether its step was made without some of its blocks, before its worker joined
  */
 public record PushAck(
     long logIndex,
@@ -27,7 +28,8 @@ public record PushAck(
     @Nullable Norms norms,
     @Nullable ScaleFactors factors,
     @Nullable Rounds rounds,
-    boolean skipped) {
+    boolean skipped,
+    boolean missed) {
 
   /**
    * How a gradient has met the rounds of its blocks.
@@ -55,7 +57,7 @@ public record PushAck(
       boolean duplicate,
       @Nullable Norms norms,
       @Nullable ScaleFactors factors) {
-    this(logIndex, term, duplicate, norms, factors, null, false);
+    this(logIndex, term, duplicate, norms, factors, null, false, false);
   }
 
   /** A push without scale factors. */
@@ -77,12 +79,17 @@ public record PushAck(
 
   /** The same of a gradient that is in rounds. */
   public PushAck in(Rounds met) {
-    return new PushAck(logIndex, term, duplicate, norms, factors, met, skipped);
+    return new PushAck(logIndex, term, duplicate, norms, factors, met, skipped, missed);
   }
 
   /** The same with the scale factors of its step, and whether that was skipped. */
   public PushAck with(@Nullable ScaleFactors known, boolean wasSkipped) {
-    return new PushAck(logIndex, term, duplicate, null, known, rounds, wasSkipped);
+    return new PushAck(logIndex, term, duplicate, null, known, rounds, wasSkipped, missed);
+  }
+
+  /** The same of a push whose step was made without some of its blocks. */
+  public PushAck asMissed() {
+    return new PushAck(logIndex, term, duplicate, norms, factors, rounds, skipped, true);
   }
 
   /** Whether it has norms, and one of them is NaN or infinite. */
