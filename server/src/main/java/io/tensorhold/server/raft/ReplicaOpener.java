@@ -21,6 +21,9 @@ import org.apache.ratis.server.protocol.TermIndex;
  * damaged one is quarantined, and left to {@link ReplicaRepair}.
  */
 record ReplicaOpener(RaftNode raft, GroupLogs logs, List<ShardReplica> shards) {
+  /** Most of an opening is waiting for the disk. */
+  private static final int LEAST_THREADS = 8;
+
   /**
    * Opens the databases before the server starts, all at once, and quarantines the logs of damaged
    * ones.
@@ -65,9 +68,16 @@ record ReplicaOpener(RaftNode raft, GroupLogs logs, List<ShardReplica> shards) {
     void on(ShardReplica shard) throws IOException;
   }
 
+  /**
+   * Not on virtual threads: those that load classes keep their carriers, and with two of these a
+   * start could hang for ever behind a lock that a third one was to get.
+   */
   private void forAll(Work work) throws IOException {
     List<Future<?>> opened = new ArrayList<>();
-    try (ExecutorService all = Executors.newVirtualThreadPerTaskExecutor()) {
+    try (ExecutorService all =
+        Executors.newFixedThreadPool(
+            Math.max(LEAST_THREADS, Runtime.getRuntime().availableProcessors()),
+            Thread.ofPlatform().name("open-", 0).daemon().factory())) {
       for (ShardReplica shard : shards) {
         opened.add(
             all.submit(
