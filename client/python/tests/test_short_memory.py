@@ -247,3 +247,26 @@ def test_a_checkpointed_model_may_be_larger_than_the_memory_for_its_changes():
         client.push(model, {one: np.ones(shape, np.float32) for one, shape in tensors.items()})
         assert (client.pull_rows(table, range(rows)) == -1).all()
         assert all((one == 1).all() for one in client.pull("large").values())
+
+
+def test_a_step_that_lacks_a_rank_does_not_blame_the_buffer(short_server):
+    """Shards have a barrier for each durability, and both know of dropped gradients."""
+    options = {"optimizer": "sgd", "consistency": "bsp"}
+    with tensorhold.connect(short_server.address) as client:
+        small = {f"t{i}": np.ones(1, np.float32) for i in range(32)}
+        client.create_model("in-memory", small, workers=1, durability="checkpointed", **options)
+        with client.join("in-memory", 0) as worker:
+            worker.step(small)
+        large = {"w": np.ones(4 << 20, np.float32)}
+        model = client.create_model("lacks-a-rank", large, workers=2, **options)
+
+        def waits():
+            status = client._loop.run(training_status(client.core.cluster, model.id))
+            return [wait for shard in status.shards for wait in shard.waits]
+
+        with client.join(model, 0) as first, client.join(model, 1) as late:
+            step = first.begin(first.plan([[model["w"]]]))
+            first.send(step, 0, large)
+            until(lambda: any(wait.age_ms > 1000 for wait in waits()))
+            assert not any(wait.for_memory for wait in waits())
+            together(lambda rank: late.step(large) if rank else first.complete(step, {}), 2)

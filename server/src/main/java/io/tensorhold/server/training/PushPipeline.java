@@ -278,8 +278,7 @@ final class PushPipeline {
             .setShard(log.shard())
             .setModelId(model.id())
             .setClosedStep(log.state().overlay().closedStep(id))
-            .addAllWaits(loggedSteps.waits(id))
-            .addAllWaits(overlaySteps.waits(id))
+            .addAllWaits((model.checkpointed() ? overlaySteps : loggedSteps).waits(id))
             .addAllWaits(ssp.waits(id))
             .addAllWaits(rounds.waits(id));
     queue
