@@ -55,3 +55,23 @@ def test_a_checkpoint_reports_the_loss_of_a_step_whose_answer_never_came(request
             server.start()
             with pytest.raises(tensorhold.StaleError):
                 client.checkpoint("m")
+
+
+def test_a_push_after_a_checkpoint_leaves_only_earlier_workers_missing(request, caplog):
+    server = Server("--shards=1").start()
+    request.addfinalizer(server.stop)
+    with tensorhold.connect(server.address) as client:
+        options = {"optimizer": PLAIN, "durability": "checkpointed", "consistency": "bsp"}
+        client.create_model("m", {"w": (1,)}, workers=2, **options)
+        earlier = client.join("m", 0, lease=120)
+        client.push("m", {"w": [1]})
+        client.checkpoint("m")
+        server.kill()
+        server.start()
+        later = client.join("m", 1)
+        with pytest.raises(tensorhold.StaleError, match="joins again"):
+            client.push("m", {"w": [1]})
+        earlier.close()
+        later.close()
+    missing = [one[:6] for one in caplog.messages if "is missing for the others" in one]
+    assert missing == ["rank 0"]

@@ -25,6 +25,8 @@ class Departure:
 
     def __init__(self, joined_after: int, refusals: int) -> None:
         self.joined_after, self._refusals = joined_after, refusals
+        self.terms: dict[int, int] = {}
+        """Of the shards' leaders when it joined."""
         self.has_finished = False
         self.closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
@@ -110,6 +112,7 @@ class Departure:
     async def _leave(self, worker: WorkerCore, finished: bool, patient: bool) -> None:
         cluster, model, joined = worker.cluster, worker.model, worker.joined
         lost = cluster.unsaved.refusals[model.id] != self._refusals
+        lost |= cluster.unsaved.told_since(model.id, self.terms)  # which tells it to join again
         done = finished and not (worker._has_failed() or lost or self._unwinds)
         if finished and not done:
             why = "while an exception is raised" if self._unwinds else "with a step not made"

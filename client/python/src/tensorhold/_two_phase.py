@@ -310,8 +310,8 @@ class SecondPhase:
             return None
         raise error(
             "STEP_CLOSED",
-            "the step is long past on some shards and not made on others: join again, and go on "
-            "after the last step",
+            "the step is long past on some shards and not made on others: pull, and go on with "
+            "the next",
         )
 
     def _terms(self, what: str) -> list[tuple[int, int, float]]:
@@ -377,7 +377,7 @@ def trust_ratio(weights: float, directions: float) -> float:
 def _not_finite(what: str) -> TensorholdError:
     return error(
         "NONFINITE",
-        f"a norm of the step ({what}) is NaN or infinite, and so nothing was made of it: join "
-        f"again and send another gradient",
+        f"a norm of the step ({what}) is NaN or infinite, and so nothing was made of it: send "
+        f"another gradient with this worker",
         {"norm": what},
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 
 
 class UnsavedPushes:
@@ -17,6 +18,8 @@ class UnsavedPushes:
         """By model and shard: the first term that acknowledged any, and their number."""
         self.refusals: Counter[int] = Counter()
         """Losses that were reported, by model: workers from before have steps to repeat."""
+        self._told: dict[tuple[int, int], int] = {}
+        """By model and shard: the latest term of which a refused push has told the program."""
         self.joined: dict[int, dict[int, int]] = {}
         """By model and shard the term at the latest join, which has accepted earlier losses."""
 
@@ -42,4 +45,9 @@ class UnsavedPushes:
     def reported(self, model: int, shard: int, term: int) -> None:
         """The same if a push has told the program, in place of a checkpoint."""
         self.refusals[model] += 0 < self.of(model, shard)[0] < term
+        self._told[model, shard] = max(term, self._told.get((model, shard), 0))
         self.lost(model, shard, term)
+
+    def told_since(self, model: int, terms: Mapping[int, int]) -> bool:
+        """Whether a push has reported the end of a leader of these terms, by shard."""
+        return any(self._told.get((model, shard), 0) > term for shard, term in terms.items())

@@ -145,7 +145,7 @@ class WorkerCore:
         except BaseException:
             await worker.close(finished=False)  # frees the rank for the next attempt
             raise
-        worker._departure.joined_after = worker.last_step
+        worker._departure.joined_after, worker._departure.terms = worker.last_step, terms
         _rank.log_missed(cluster, model, joined, worker.last_step, terms)
         warn_of_clipped_weights(model)
         if model.checkpointed:

@@ -205,7 +205,7 @@ class InterruptedServerTest {
   }
 
   @ParameterizedTest
-  @ValueSource(strings = {"checkpoint", "push"})
+  @ValueSource(strings = {"checkpoint", "push", "push after a checkpoint"})
   void workerWhoseStepsAreReportedLostIsWaitedFor(String reporter) {
     String name = "reported by " + reporter;
     try (TensorholdClient client = Replicas.connect(processes)) {
@@ -235,18 +235,23 @@ class InterruptedServerTest {
       assertThat(reason(other.session(), beside, one)).isEmpty();
       Session pushing = client.openSession(name);
       assertThat(reason(pushing, model.parameter("w"), one)).isEmpty();
+      boolean saved = reporter.endsWith("after a checkpoint");
+      if (saved) {
+        client.checkpoint(model);
+      }
       restart();
       assertThat(reason(other.session(), beside, one)).isEqualTo("OVERLAY_LOST");
       assertThat(reason(other.session(), beside, one)).isEmpty();
       assertThatThrownBy(() -> other.step(2, ones).join()).hasMessageContaining("survived");
-      if (reporter.equals("push")) {
+      if (reporter.startsWith("push")) {
         assertThat(reason(pushing, model.parameter("w"), one)).isEqualTo("OVERLAY_LOST");
       } else {
         assertThatThrownBy(() -> client.checkpoint(model)).hasMessageContaining("are lost");
       }
       try (Worker again = client.joinModel(name, 1, 2)) {
         saving.close();
-        assertThatThrownBy(() -> again.step(1, ones).join()).hasMessageContaining("lacks rank 0");
+        assertThatThrownBy(() -> again.step(saved ? 2 : 1, ones).join())
+            .hasMessageContaining("lacks rank 0");
       }
       other.abandon();
     }

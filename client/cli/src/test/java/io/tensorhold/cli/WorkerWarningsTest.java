@@ -9,6 +9,8 @@ import io.tensorhold.client.NewModel;
 import io.tensorhold.client.Session;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.client.Worker;
+import io.tensorhold.numerics.Codec;
+import io.tensorhold.proto.v1.Operation;
 import io.tensorhold.proto.v1.StragglerPolicy;
 import java.lang.foreign.MemorySegment;
 import java.util.Map;
@@ -49,6 +51,19 @@ class WorkerWarningsTest {
       Runnable step = () -> worker.step(1, Map.of(model.parameter(tensor), one)).join();
       assertThat(warnings(Worker.class, step)).isEqualTo(expected);
     }
+  }
+
+  @Test
+  void workerWhosePushFindsItsSessionExpiredHasNotFinished() {
+    ModelHandle model =
+        client.create(new NewModel("expired").tensor("w", 1).optimizer("sgd", Map.of()).bsp(2));
+    Worker expired = client.joinModel(model.name(), 0, 2);
+    client.joinModel(model.name(), 0, 2).abandon();
+    MemorySegment one = MemorySegment.ofArray(new float[] {1});
+    var push = expired.session().push(model.parameter("w"), Operation.ADD, Codec.F32, one);
+
+    assertThatThrownBy(push::join).hasMessageContaining("join the model again");
+    assertThat(warnings(Worker.class, expired::close)).as("it is missing").isOne();
   }
 
   @Test

@@ -53,6 +53,7 @@ final class OverlayTerms {
         if (unsaved.anyBefore(model, shard, term)) {
           unsaved.refused(model);
         }
+        unsaved.told(model, shard, term);
         unsaved.lost(model, shard, term);
       }
       if (model != joined) {

@@ -103,6 +103,7 @@ final class PushSender {
   /** Sweeps of the steps under way that rely on the memory of leaders, oldest first. */
   private final Queue<Runnable> attended = new ConcurrentLinkedQueue<>();
 
+  private volatile boolean expired;
   private boolean muted;
   private boolean closed;
 
@@ -133,10 +134,17 @@ final class PushSender {
   CompletableFuture<PushResult> send(List<? extends PushMessage> messages, CallerMemory memory) {
     CompletableFuture<PushResult> result =
         inOrder(
-            false,
-            CompletableFuture.completedFuture(null),
-            messages,
-            () -> submit(messages).thenApply(PushResult::of));
+                false,
+                CompletableFuture.completedFuture(null),
+                messages,
+                () -> submit(messages).thenApply(PushResult::of))
+            .whenComplete(
+                (done, failure) -> {
+                  if (failure != null
+                      && TensorholdException.of(failure).reason().equals("SESSION_EXPIRED")) {
+                    expired = true;
+                  }
+                });
     synchronized (this) {
       plainPushes = CompletableFuture.allOf(plainPushes, result.handle((done, failure) -> null));
     }
@@ -370,6 +378,11 @@ final class PushSender {
 
   private NavigableSet<Long> outstanding(int shard) {
     return outstanding.computeIfAbsent(shard, one -> new TreeSet<>());
+  }
+
+  /** Whether a push that is no step of a worker was refused since the session has ended. */
+  boolean wasToldExpired() {
+    return expired;
   }
 
   /** Number of messages that are not acknowledged. */

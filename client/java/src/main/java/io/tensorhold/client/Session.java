@@ -481,6 +481,11 @@ public final class Session implements AutoCloseable {
     return sender.inFlight();
   }
 
+  /** See {@link PushSender#wasToldExpired}. */
+  boolean wasToldExpired() {
+    return sender.wasToldExpired();
+  }
+
   /** See {@link PushSender#hasUnsent}. */
   boolean hasUnsent() {
     return sender.hasUnsent();

@@ -17,6 +17,9 @@ final class UnsavedPushes {
   private final Map<Place, Pushes> unsaved = new ConcurrentHashMap<>();
   private final Map<Long, Integer> refusals = new ConcurrentHashMap<>();
 
+  /** The latest terms of which refused pushes have told the program. */
+  private final Map<Place, Long> told = new ConcurrentHashMap<>();
+
   private record Place(long model, int shard) {}
 
   /** The first term that acknowledged one of them, and their number. */
@@ -65,6 +68,17 @@ final class UnsavedPushes {
   /** Notes that a checkpoint or a push has reported a loss. */
   void refused(long model) {
     refusals.merge(model, 1, Integer::sum);
+  }
+
+  /** Notes that a push was refused since a shard has a leader of this term. */
+  void told(long model, int shard, long term) {
+    told.merge(new Place(model, shard), term, Math::max);
+  }
+
+  /** Whether a push has reported the end of a leader of these terms, by shard. */
+  boolean toldSince(long model, Map<Integer, Long> terms) {
+    return terms.entrySet().stream()
+        .anyMatch(one -> told.getOrDefault(new Place(model, one.getKey()), 0L) > one.getValue());
   }
 
   /** How many losses of a model were reported: workers from before one have steps to repeat. */

@@ -74,6 +74,9 @@ public final class Worker implements AutoCloseable {
   /** Of the client's checkpoints of the model, before this worker joined. */
   private final int refusals;
 
+  /** Of the shards' leaders, when it joined. */
+  private final Map<Integer, Long> terms;
+
   private volatile boolean closed;
   private volatile boolean leftStep;
 
@@ -91,13 +94,14 @@ public final class Worker implements AutoCloseable {
       JoinModelResponse joined,
       Heartbeat heartbeat,
       Session session,
-      long lastStep) {
+      RankClaim claim) {
     this.cluster = cluster;
     this.model = model;
     this.joined = joined;
     this.heartbeat = heartbeat;
     this.session = session;
-    this.lastStep = lastStep;
+    this.lastStep = claim.lastStep();
+    this.terms = claim.terms();
     this.refusals = cluster.unsaved().refusals(model.id());
     this.waits = new StepWaits(cluster, model, joined.getRank());
   }
@@ -130,7 +134,7 @@ public final class Worker implements AutoCloseable {
       Session session = sessions.apply(joined.getSession());
       claim.terms().forEach((shard, term) -> session.terms().join(model.id(), shard, term));
       long lastStep = claim.lastStep();
-      Worker worker = new Worker(cluster, model, joined, heartbeat, session, lastStep);
+      Worker worker = new Worker(cluster, model, joined, heartbeat, session, claim);
       session.belongsTo(worker);
       session.gradients().made(worker.isOfAnotherModel(lastStep) ? 0 : lastStep);
       return worker;
@@ -388,11 +392,11 @@ public final class Worker implements AutoCloseable {
 
   /**
    * Waits for the steps in flight as {@link Session#close} does, and leaves the model: the other
-   * ranks make their next steps without this one, unless one of its steps has failed, or a
-   * checkpoint of its client has reported steps as lost. A worker that is to come back is left with
-   * {@link #abandon}. A step that the servers hold for 3 s for ranks without a live session is left
-   * behind: it is applied if they arrive before this worker's lease has run out. That is not done
-   * while later steps have yet to be sent.
+   * ranks make their next steps without this one, unless one of its steps has failed, or an error
+   * has told it to join again: SESSION_EXPIRED, or OVERLAY_LOST of its client. A worker that is to
+   * come back is left with {@link #abandon}. A step that the servers hold for 3 s for ranks without
+   * a live session is left behind: it is applied if they arrive before this worker's lease has run
+   * out. That is not done while later steps have yet to be sent.
    *
    * @throws TensorholdException the first failure of a step or push that nobody has seen
    */
@@ -416,8 +420,7 @@ public final class Worker implements AutoCloseable {
       abandon();
       progress.madeWithoutAnswer(applied); // also if a slow rank has held it past the deadline
       if (!leftStep) { // with the session the servers would forget the step
-        // Whatever else the session has pushed. Steps that were reported lost are to be repeated.
-        if (progress.finished() && cluster.unsaved().refusals(model.id()) == refusals) {
+        if (progress.finished() && !wasToldToJoinAgain()) {
           finish(deadline);
         } else {
           logMissing();
@@ -425,6 +428,13 @@ public final class Worker implements AutoCloseable {
         }
       }
     }
+  }
+
+  /** Whether an error has asked for that: the rank is to come back, whatever its steps did. */
+  private boolean wasToldToJoinAgain() {
+    return session.wasToldExpired()
+        || cluster.unsaved().refusals(model.id()) != refusals
+        || cluster.unsaved().toldSince(model.id(), terms);
   }
 
   private void logMissing() {
