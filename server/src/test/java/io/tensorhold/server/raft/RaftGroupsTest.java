@@ -21,6 +21,7 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import org.apache.ratis.protocol.RaftGroupId;
+import org.apache.ratis.protocol.exceptions.ServerNotReadyException;
 import org.apache.ratis.server.RaftServer;
 import org.apache.ratis.server.raftlog.RaftLogBase;
 import org.apache.ratis.statemachine.StateMachine;
@@ -144,7 +145,10 @@ class RaftGroupsTest {
 
       assertThatThrownBy(() -> leader.groups().transferLeadership(GROUP, "second", 1000))
           .isInstanceOf(IOException.class)
-          .hasCauseInstanceOf(IllegalStateException.class);
+          .satisfiesAnyOf(
+              thrown -> assertThat(thrown).hasCauseInstanceOf(IllegalStateException.class),
+              // Ratis has met the closed log first, and is ending the group.
+              thrown -> assertThat(thrown).isInstanceOf(ServerNotReadyException.class));
     }
   }
 }
