@@ -3,19 +3,45 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, Protocol, TypeVar
 
 from tensorhold import _rank
+from tensorhold._cluster import Cluster
 from tensorhold._fate import Fate
 from tensorhold._loop import all_ended, uninterrupted
+from tensorhold._model import Model
+from tensorhold._tenure import Tenure
 from tensorhold._unwinding import exits_by_crash, perhaps_unwinding, unwinding
 from tensorhold._waits import logger
-
-if TYPE_CHECKING:
-    from tensorhold.session import WorkerCore
+from tensorhold.v1 import training_pb2
 
 
-class Departure:
+class Leaving(Protocol):
+    """What closing needs of a worker; see `session.WorkerCore`."""
+
+    cluster: Cluster
+    closed: bool
+    last_step: int
+    edits: Any
+    before_leaving: Callable[[], Awaitable[None]] | None
+    _tenure: Tenure
+
+    @property
+    def model(self) -> Model: ...
+
+    @property
+    def joined(self) -> training_pb2.JoinModelResponse: ...
+
+    def _has_failed(self) -> bool: ...
+
+    def _warn_of_unsent_rows(self) -> None: ...
+
+
+W = TypeVar("W", bound=Leaving)
+
+
+class Departure(Generic[W]):
     """Closes a worker. It keeps no reference to it: a worker that is dropped is freed at once.
 
     Args:
@@ -28,7 +54,7 @@ class Departure:
         self.terms: dict[int, int] = {}
         """Of the shards' leaders when it joined."""
         self.has_finished = False
-        self.closes_with: dict[WorkerCore, asyncio.Task[None]] = {}
+        self.closes_with: dict[W, asyncio.Task[None]] = {}
         """Workers that are being closed, whose last steps may wait until this one has left."""
         self.fate: Fate | None = None
         """Of the thread that made its last step."""
@@ -42,12 +68,12 @@ class Departure:
         self._unwinds = self._unwinds or unwinding()
         self._handled = self._handled or perhaps_unwinding()
 
-    def log_if_generator(self, worker: WorkerCore, kind: object) -> None:
+    def log_if_generator(self, worker: Leaving, kind: object) -> None:
         """Tells of the one exception in its `with` block that the program doesn't see."""
         if kind is GeneratorExit and not worker.closed:
             _log_missing(worker, "with a generator that was not run to its end")
 
-    def has_crashed_at_exit(self, worker: WorkerCore, finished: bool) -> bool:
+    def has_crashed_at_exit(self, worker: Leaving, finished: bool) -> bool:
         """Whether the thread of a worker that is still open was interrupted; logs a doubt."""
         crashed = not finished or bool(self.fate and self.fate.crashed)
         if not crashed and self.fate and self.fate.unknown:
@@ -55,7 +81,7 @@ class Departure:
         return crashed
 
     async def close(
-        self, worker: WorkerCore, leave: bool, finished: bool, patient: bool, crashed: bool
+        self, worker: Leaving, leave: bool, finished: bool, patient: bool, crashed: bool
     ) -> None:
         """See `WorkerCore.close`."""
         if self._after_crash:
@@ -77,7 +103,7 @@ class Departure:
                 await uninterrupted(asyncio.wait([task]))
 
     async def _close(
-        self, worker: WorkerCore, leave: bool, finished: bool, patient: bool, crashed: bool
+        self, worker: Leaving, leave: bool, finished: bool, patient: bool, crashed: bool
     ) -> None:
         _, send_local_state = worker.cluster.local_state.pop(worker, (0, None))
         try:
@@ -109,7 +135,7 @@ class Departure:
         if leave and finished:
             worker._warn_of_unsent_rows()
 
-    async def _leave(self, worker: WorkerCore, finished: bool, patient: bool) -> None:
+    async def _leave(self, worker: Leaving, finished: bool, patient: bool) -> None:
         cluster, model, joined = worker.cluster, worker.model, worker.joined
         lost = cluster.unsaved.refusals[model.id] != self._refusals
         lost |= cluster.unsaved.told_since(model.id, self.terms)  # which tells it to join again
@@ -128,7 +154,7 @@ class Departure:
         self.has_finished = done
 
 
-def _log_stored(worker: WorkerCore, why: str) -> None:
+def _log_stored(worker: Leaving, why: str) -> None:
     """Tells of edits that are stored although the program may have been interrupted."""
     if worker.edits and (names := worker.edits.changes()):
         logger.warning(
@@ -138,11 +164,11 @@ def _log_stored(worker: WorkerCore, why: str) -> None:
         )  # fmt: skip
 
 
-def _is_awaited(worker: WorkerCore) -> bool:
+def _is_awaited(worker: Leaving) -> bool:
     return worker.model.spec.workers > 1 and worker.model.consistency in ("bsp", "ssp")
 
 
-def _log_missing(worker: WorkerCore, why: str) -> None:
+def _log_missing(worker: Leaving, why: str) -> None:
     if _is_awaited(worker):
         logger.warning(
             'rank %d of "%s" is closed %s: it has not finished, and is missing for the others',

@@ -92,7 +92,7 @@ class WorkerCore:
         """Makes the last step of a worker that is closed, or warns that a failure prevents it."""
         self._on_close: Callable[[], None] = lambda: None
         self._is_replaced = False
-        self._departure = Departure(last_step, cluster.unsaved.refusals[model.id])
+        self._departure = Departure[WorkerCore](last_step, cluster.unsaved.refusals[model.id])
         self._kept = KeptRows()
         self._turn = asyncio.Lock()
         """Held during `step` and `retry`: steps that overlap would have the same number."""
