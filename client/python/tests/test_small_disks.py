@@ -209,28 +209,28 @@ def fill(server: Server, left: int) -> None:
 
 
 def test_deleted_model_frees_unread_versions_before_its_fork_has_space(start: Start) -> None:
-    server = start("--shards=1", mebibytes=1200)
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=1200)
     with tensorhold.connect(server.address, deadline=120) as client:
-        model = client.create_model("m", noise(40))
-        for number in range(5):
-            client.push(model, noise(40, number), "assign")
+        model = client.create_model("m", noise(20))
+        for number in range(12):
+            client.push(model, noise(20, number), "assign")
             client.versions(model).seal(f"v{number}")
         client.versions(model).fork("v3", "fork")
-        fill(server, 40)
+        fill(server, 75)  # space to rewrite what stays, but not for a copy beside half the reserve
         client.delete_model("m", flatten=True)
         until(lambda: "free the blocks of the deleted model" in (server.folder / "log").read_text())
-        assert (client.pull("fork")["w"] == noise(40, 3)["w"]).all()
+        assert (client.pull("fork")["w"] == noise(20, 3)["w"]).all()
 
 
 def test_flatten_that_lacks_space_lets_a_smaller_one_free_it(start: Start) -> None:
-    server = start("--shards=1", mebibytes=600)
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=1200)
     with tensorhold.connect(server.address, deadline=120) as client:
-        client.versions(client.create_model("a", noise(40))).seal("v")
+        client.versions(client.create_model("a", noise(20))).seal("v")
         client.versions("a").fork("v", "fork")
-        model = client.create_model("b", {**noise(160), "small": np.ones(10, "f4")})
+        model = client.create_model("b", {**noise(200), "small": np.ones(10, "f4")})
         client.versions(model).seal("v")
         client.change_model("b", "v", "b-old", {"w": None})
-        fill(server, 40)
+        fill(server, 75)  # space to rewrite what stays, but not for a copy beside half the reserve
         client.delete_model("a", flatten=True)
         client.delete_model("b-old", flatten=True)
         until(lambda: "of the deleted model a " in (server.folder / "log").read_text())
