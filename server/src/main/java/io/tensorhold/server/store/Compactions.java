@@ -50,7 +50,7 @@ public final class Compactions {
     this.overwritten = new OverwrittenData(this::liveBytes, directory.toFile()::getUsableSpace);
   }
 
-  /** Notes that parameters, or the rows of versions, were deleted. */
+  /** Notes that parameters, or the blocks or rows of versions, were deleted. */
   void noteFreed() {
     freed = true;
     unmeasured.set(true);

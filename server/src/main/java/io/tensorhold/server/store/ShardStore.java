@@ -329,6 +329,9 @@ public final class ShardStore implements AutoCloseable {
       ingestion.run(
           writes, apart, before, e -> failure("can't flush to " + directory, e).isOfOnlyCopy());
       writes.unkept().forEach(keys -> keys.forEach(deleted::add));
+      if (!writes.unkept().isEmpty()) {
+        compactions.noteFreed();
+      }
     } catch (RocksDBException e) {
       throw failure("can't flush to " + directory, e);
     } finally {
