@@ -209,7 +209,7 @@ def fill(server: Server, left: int) -> None:
 
 
 def test_deleted_model_frees_unread_versions_before_its_fork_has_space(start: Start) -> None:
-    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=1200)
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=2400)
     with tensorhold.connect(server.address, deadline=120) as client:
         model = client.create_model("m", noise(20))
         for number in range(12):
@@ -223,7 +223,7 @@ def test_deleted_model_frees_unread_versions_before_its_fork_has_space(start: St
 
 
 def test_flatten_that_lacks_space_lets_a_smaller_one_free_it(start: Start) -> None:
-    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=1200)
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=2400)
     with tensorhold.connect(server.address, deadline=120) as client:
         client.versions(client.create_model("a", noise(20))).seal("v")
         client.versions("a").fork("v", "fork")
