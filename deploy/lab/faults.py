@@ -194,8 +194,7 @@ class Faults:
         data = self.hosts.disk(name) / "data"
         open_logs = sorted(data.glob("raft/*/current/log_inprogress_*"))
         victim = self.random.choice(open_logs)
-        content = victim.read_bytes()
-        end = len(content.rstrip(b"\0"))
+        end = _end_of_records(victim.read_bytes())
         with victim.open("r+b") as file:
             file.seek(end)
             length = self.random.randrange(200, 1 << 14)  # in two bytes, as Protocol Buffers write it
@@ -203,6 +202,23 @@ class Faults:
             file.write(self.random.randbytes(self.random.randrange(1, 200)))
         self.cluster.start_server(name)
         return f"{name}, {victim.relative_to(data)}"
+
+
+def _end_of_records(segment: bytes) -> int:
+    """Not where the zeros begin: one checksum in 256 ends with one, and to overwrite that is damage."""
+    end = len(b"RaftLog1")
+    while end < len(segment) and segment[end]:
+        length = shift = 0
+        for byte in segment[end : end + 5]:
+            length |= (byte & 0x7F) << shift
+            shift += 7
+            if byte < 0x80:
+                break
+        after = end + shift // 7 + length + 4
+        if after > len(segment):
+            break
+        end = after
+    return end
 
 
 KINDS = [name for name in vars(Faults) if not name.startswith("_") and name not in ("restart", "wire")]

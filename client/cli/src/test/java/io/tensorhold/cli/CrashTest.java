@@ -1,7 +1,9 @@
 package io.tensorhold.cli;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatCode;
 
+import com.google.protobuf.CodedInputStream;
 import io.tensorhold.client.Parameter;
 import io.tensorhold.client.TensorholdClient;
 import io.tensorhold.examples.LocalCluster;
@@ -106,6 +108,9 @@ class CrashTest {
         torn[1] = 0x17;
         write(segment, writtenBytes(segment), torn);
         processes.restart(0, "--memory.budget=64MiB");
+        assertThatCode(() -> client.pullFloats(counter))
+            .withFailMessage(() -> "the server did not come back:\n" + Replicas.log(processes, 0))
+            .doesNotThrowAnyException();
         assertThat(client.pullFloats(counter)).containsOnly((float) sent);
         assertThat(processes.log(0)).contains("where a record was half-written");
       }
@@ -129,12 +134,15 @@ class CrashTest {
     }
   }
 
+  /** End of a segment's records. Not where its zeros begin: one checksum in 256 ends with one. */
   private static long writtenBytes(Path file) {
     try {
-      byte[] bytes = Files.readAllBytes(file);
-      int end = bytes.length;
-      while (end > 0 && bytes[end - 1] == 0) {
-        end--;
+      CodedInputStream records = CodedInputStream.newInstance(Files.readAllBytes(file));
+      records.skipRawBytes("RaftLog1".length());
+      int end = records.getTotalBytesRead();
+      for (int length; !records.isAtEnd() && (length = records.readRawVarint32()) > 0; ) {
+        records.skipRawBytes(length + Integer.BYTES);
+        end = records.getTotalBytesRead();
       }
       return end;
     } catch (IOException e) {

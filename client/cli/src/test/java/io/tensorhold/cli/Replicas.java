@@ -55,8 +55,12 @@ public final class Replicas {
 
   /** Whether a server has logged a text. */
   static boolean logged(LocalCluster processes, int server, String text) {
+    return log(processes, server).contains(text);
+  }
+
+  static String log(LocalCluster processes, int server) {
     try {
-      return processes.log(server).contains(text);
+      return processes.log(server);
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
