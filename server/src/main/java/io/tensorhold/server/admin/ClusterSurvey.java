@@ -268,7 +268,11 @@ public final class ClusterSurvey {
     return led.size() == map.getShardsCount();
   }
 
-  /** Whether a shard's leader no longer counts this server as a member. */
+  /**
+   * Whether a shard's leader no longer counts this server as a member, and is not making it one. A
+   * change of members goes on when the catalog takes a move back, and would need its vote for ever.
+   * Ask after the catalog has placed the shard elsewhere: a change that begins later knows that.
+   */
   boolean removedHere(int shard) {
     ClusterMap map = node.catalog().state().map();
     List<String> holders = map.getShards(shard).getReplicasList();
@@ -277,7 +281,9 @@ public final class ClusterSurvey {
         try {
           for (ShardStatus held : polls.poll(server).shards()) {
             if (held.shard() == shard && held.leads() && !held.members().isEmpty()) {
-              return !held.members().contains(node.me().getId());
+              String me = node.me().getId();
+              return !held.members().contains(me)
+                  && held.changing().stream().noneMatch(voters -> voters.contains(me));
             }
           }
         } catch (IOException silent) {

@@ -104,6 +104,19 @@ class ReplicaPlacerTest {
     assertThat(placed()).containsExactly("s4");
   }
 
+  /** Without it, the leader would log members of which no majority can ever vote. */
+  @Test
+  void serverKeepsACopyThatTheLeaderIsGivingAVote() {
+    move(1, List.of("s2"));
+    List<List<String>> change = List.of(List.of("s2"), List.of("s1", "s2"));
+    report(
+        "s2", false, ENOUGH, new ShardStatus(0, true, List.of("s2"), List.of(), 1, false, change));
+    assertThat(survey.removedHere(0)).isFalse();
+
+    report("s2", false, ENOUGH, replica(true, "s2"));
+    assertThat(survey.removedHere(0)).isTrue();
+  }
+
   /** The server could not be removed otherwise: the catalog has it as the only replica. */
   @Test
   void shardStaysIfTheOnlyServerToGetItIsGone() {
