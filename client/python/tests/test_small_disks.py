@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -245,11 +246,69 @@ def test_flatten_that_does_not_fit_leaves_space_for_pushes(start: Start) -> None
         for number in range(30):
             client.versions("base").fork("v", f"fork{number}")
         client.delete_model("base", flatten=True)
-        until(lambda: "yet: forks can't take over" in (server.folder / "log").read_text())
+        until(lambda: flatten_waits(server))
         server.run(("status", "--checksums"))  # flushes
         assert free(server) > 128
         until(lambda: "disk is full" not in server.run(("status",)).stdout)
         client.push(other, {"w": np.ones(10, "f4")})
+
+
+def leave(server: Server, mebibytes: int) -> None:
+    """Has the other program of `fill` give back space, or take it, until so many MiB are free."""
+    with (server.folder / "data" / "of-another-program").open("ab", 0) as other:
+        size = other.tell() + (free(server) - mebibytes) * MIB
+        other.truncate(size)
+        os.posix_fallocate(other.fileno(), 0, size)
+
+
+def flatten_waits(server: Server) -> bool:
+    return "yet: forks can't take over" in (server.folder / "log").read_text()
+
+
+def test_flatten_leaves_the_space_of_checkpointed_pushes(start: Start) -> None:
+    server = start("--shards=1", "--memory.budget=512MiB", "--disk.reserve=64MiB", mebibytes=2400)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.versions(client.create_model("base", noise(40))).seal("v")
+        client.versions("base").fork("v", "fork")
+        shapes = {"w": noise(40)["w"].shape}
+        model = client.create_model("m", shapes, durability="checkpointed")
+        fill(server, 50)
+        leave(server, 180)  # the checkpoint needs 80, and a copy 40
+        until(lambda: "disk is full" not in server.run(("status",)).stdout)
+        client.push(model, noise(40), "add")
+        client.delete_model("base", flatten=True)
+        until(lambda: flatten_waits(server))
+        assert "disk is full" not in server.run(("status",)).stdout
+
+
+def test_flatten_that_cannot_end_does_not_use_the_reserve(start: Start) -> None:
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=2400)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.versions(client.create_model("base", noise(16))).seal("v")
+        for number in range(5):
+            client.versions("base").fork("v", f"fork{number}")
+        fill(server, 120)
+        before = free(server)
+        client.delete_model("base", flatten=True)
+        until(lambda: flatten_waits(server))
+        assert "done on all shards: flatten" not in (server.folder / "log").read_text()
+        assert free(server) > before - 16
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+def test_flatten_needs_no_space_for_what_the_fork_has_written(start: Start, sealed: bool) -> None:
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=2400)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.versions(client.create_model("base", noise(20))).seal("v")
+        fork = client.versions("base").fork("v", "fork")
+        if sealed:  # that version reads the base
+            client.versions(fork).seal("first")
+        client.push(fork, noise(20, 2), "assign")
+        fill(server, 75)
+        client.delete_model("base", flatten=True)
+        log = server.folder / "log"
+        until(lambda: flatten_waits(server) or "all shards: flatten" in log.read_text())
+        assert flatten_waits(server) == sealed
 
 
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:

@@ -105,7 +105,7 @@ final class CleanupJobs implements AutoCloseable {
         failed.add(pause.failure);
       } else if (!closed && shard.leadership().leads() && !task.done(shard)) {
         try {
-          task.work(shard, bytes -> disk.requireSpace(shard.shard(), bytes));
+          task.work(shard, bytes -> disk.admit(shard.shard(), bytes, () -> rest(task, tasks)));
         } catch (StoreException e) {
           String failure =
               "shard %d can't %s: %s".formatted(shard.shard(), task.describe(), e.getMessage());
@@ -116,6 +116,20 @@ final class CleanupJobs implements AutoCloseable {
         }
       }
     }
+  }
+
+  /** Bytes that the replicas here copy until the version is free that a task waits for. */
+  private long rest(ShardWork task, List<? extends ShardWork> tasks) {
+    long bytes = 0;
+    List<ShardStatus> held = node.held();
+    for (ShardWork other : tasks) {
+      if (task instanceof FlattenTask own
+          && other instanceof FlattenTask flatten
+          && flatten.due().version() == own.due().version()) {
+        bytes += held.stream().mapToLong(one -> flatten.rest(node.shard(one.shard()))).sum();
+      }
+    }
+    return bytes;
   }
 
   /** Starts no further tasks. Those that are running fail when their shards close. */

@@ -15,7 +15,6 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.function.LongConsumer;
 
 /**
  * Work that the catalog wants done on every shard; its leader removes the entry once all shards
@@ -91,7 +90,7 @@ interface CleanupTask extends ShardWork {
     }
 
     @Override
-    public void work(ShardLog shard, LongConsumer space) {
+    public void work(ShardLog shard, Space space) {
       shard.append(LogEntry.of(EntryFormat.drop(ids.first(), ids.last()))).join();
     }
 
@@ -126,7 +125,7 @@ interface CleanupTask extends ShardWork {
     }
 
     @Override
-    public void work(ShardLog shard, LongConsumer space) {
+    public void work(ShardLog shard, Space space) {
       VersionChange command = VersionChange.delete(version, ids.first(), ids.last());
       shard.append(LogEntry.of(EntryFormat.version(command))).join();
     }

@@ -2,7 +2,9 @@ package io.tensorhold.server.admin;
 
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.proto.v1.ParameterSpec;
+import io.tensorhold.server.base.BlockKey;
 import io.tensorhold.server.base.Limits;
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.PendingFlatten;
 import io.tensorhold.server.catalog.log.CatalogCommand;
@@ -40,6 +42,11 @@ final class FlattenTask implements CleanupTask {
   /** A run ends where a shard lacks so many of the blocks that it would have on average. */
   private static final int GAP_BLOCKS = 16;
 
+  /** A count of what is left is used for so many times as long as it took, and at least 5 s. */
+  private static final int COUNT_PAUSES = 100;
+
+  private static final long COUNT_PAUSE_NANOS = 5_000_000_000L;
+
   private final PendingFlatten due;
   private final CatalogState catalog;
   private final List<ParameterRecord> heirs;
@@ -53,6 +60,11 @@ final class FlattenTask implements CleanupTask {
 
   /** The last key that was taken over: after a failure, the work goes on from there. */
   private final Map<Place, Long> reached = new ConcurrentHashMap<>();
+
+  /** What a shard had left to copy; that only gets less. */
+  private record Rest(long bytes, long validUntil) {}
+
+  private final Map<Integer, Rest> rests = new ConcurrentHashMap<>();
 
   FlattenTask(PendingFlatten due, CatalogState catalog) {
     this.catalog = catalog;
@@ -111,14 +123,15 @@ final class FlattenTask implements CleanupTask {
 
   /** Logs the commands of a shard, with as many blocks in an entry as pushes may touch. */
   @Override
-  public void work(ShardLog shard, LongConsumer space) {
-    space.accept(mostBytes(shard.state())); // before anything is read: hundreds may be waiting
+  public void work(ShardLog shard, Space space) {
+    var _ = space.admit(mostBytes(shard.state())); // before the fence: hundreds may be waiting
     shard.fence().join(); // what is copied is listed here: a new leader may not have applied it yet
-    long most = mostBytes(shard.state());
+    Runnable requireSpace = space.admit(mostBytes(shard.state()));
     Entries entries =
         new Entries(
             entry -> {
-              space.accept(most);
+              requireSpace.run();
+              rests.remove(shard.shard());
               shard.append(LogEntry.of(entry)).join();
             });
     ForkedSteps.keep(due.fork().inspect(fork -> fork), catalog, shard.state())
@@ -194,6 +207,48 @@ final class FlattenTask implements CleanupTask {
       touched = 0;
       bytes = 0;
     }
+  }
+
+  /** Bytes that a replica has yet to copy, at most; 0 while it can't be read. */
+  long rest(ShardLog shard) {
+    long begun = System.nanoTime();
+    Rest rest = rests.get(shard.shard());
+    if (rest == null || begun - rest.validUntil > 0) {
+      long bytes = 0;
+      try {
+        for (ParameterRecord heir : heirs) {
+          bytes += dependsOnVersion(shard, heir) ? rest(shard.state(), heir) : 0;
+        }
+      } catch (Refusal notReady) {
+        return 0;
+      }
+      long now = System.nanoTime();
+      rest = new Rest(bytes, now + Math.max(COUNT_PAUSE_NANOS, COUNT_PAUSES * (now - begun)));
+      rests.put(shard.shard(), rest);
+    }
+    return rest.bytes;
+  }
+
+  /** A block is copied unless the fork has written it before its own first version. */
+  private long rest(ShardState shard, ParameterRecord heir) {
+    long parent = Objects.requireNonNull(heir.parent(due.version())).parameter();
+    ParameterRecord source = shard.parameter(parent);
+    if (source == null || heir.isTable()) {
+      return source == null ? 0 : shard.rowBytes(parent);
+    }
+    StoredBlocks inherited = shard.stored(source, PAGE_BLOCKS);
+    StoredBlocks own = shard.stored(heir, PAGE_BLOCKS);
+    long bytes = 0;
+    for (int block; (block = inherited.block()) < heir.blocks(); inherited.take(new HashMap<>())) {
+      Map<BlockKey, Boolean> keys = new HashMap<>();
+      while (own.block() <= block) {
+        own.take(own.block() == block ? keys : new HashMap<>());
+      }
+      if (keys.isEmpty() || keys.containsValue(false)) {
+        bytes += heir.blockBytes(block);
+      }
+    }
+    return bytes;
   }
 
   /** An estimate of what an entry copies at most. */

@@ -71,8 +71,7 @@ public final class FullDisk {
    * space is counted as taken already.
    */
   public boolean takesCheckpoints() {
-    return fullVoters.isEmpty()
-        && node.checkpointBytes() + node.unwrittenBytes() <= withHalfReserve();
+    return fullVoters.isEmpty() && withinReserve() >= 0;
   }
 
   /** Whose disks make it refuse writes, as the start of a message. */
@@ -90,14 +89,32 @@ public final class FullDisk {
   }
 
   /**
-   * Refuses an entry that copies so many bytes to a fork, unless they can be flushed with all that
-   * is not flushed yet. A shard that can't flush applies no more entries, not even deletions.
+   * Admits copies to a fork on a shard. They make no disk full: they leave what ends that state, a
+   * quarter more than the reserve. On one that is full all the same they may use half of the
+   * reserve if all of them fit there, since a deletion frees its space only after the last one.
+   * They never take what acknowledged pushes need: a shard that can't flush applies no more
+   * entries, not even deletions.
    *
+   * @param entryBytes what an entry copies at most
+   * @param restBytes what is left to copy on this server, until the version is free; may be slow
+   * @return to be run before each entry; it throws like this
    * @throws TooLarge if this server lacks the space
    * @throws Refusal DISK_FULL if a majority of the shard needs other servers that have none
    */
-  void requireSpace(int shard, long bytes) {
-    if (bytes + node.unwrittenBytes() > flattenSpace()) {
+  Runnable admit(int shard, long entryBytes, LongSupplier restBytes) {
+    Runnable check = () -> require(shard, entryBytes <= aboveReserve());
+    if (entryBytes > aboveReserve()) {
+      long rest = restBytes.getAsLong();
+      long each = Math.min(entryBytes, rest);
+      boolean intoReserve = (rest == 0 || survey.diskFull()) && rest <= withinReserve();
+      check = () -> require(shard, each <= (intoReserve ? withinReserve() : aboveReserve()));
+    }
+    check.run();
+    return check;
+  }
+
+  private void require(int shard, boolean fits) {
+    if (!fits) {
       flattenWaits.set(WAITING_ROUNDS);
       throw new TooLarge();
     }
@@ -116,14 +133,15 @@ public final class FullDisk {
     }
   }
 
-  /**
-   * Bytes that forks may take over. They make no disk full: they leave what ends that state, a
-   * quarter more than the reserve. On one that is full all the same they may use half of the
-   * reserve, since a deletion frees its space only after them.
-   */
-  private long flattenSpace() {
-    long beyond = available.getAsLong() - reserve / 4;
-    return beyond < 0 && survey.diskFull() ? withHalfReserve() : beyond;
+  /** Bytes that can be taken without making the disk full, or keeping it so. */
+  private long aboveReserve() {
+    long forRewrite = Math.max(0, node.spaceForRewrite() - reserve);
+    return available.getAsLong() - reserve / 4 - node.promisedBytes() - forRewrite;
+  }
+
+  /** Bytes that can be taken while all that was acknowledged can still be written. */
+  private long withinReserve() {
+    return withHalfReserve() - node.promisedBytes();
   }
 
   private long withHalfReserve() {
@@ -137,6 +155,9 @@ public final class FullDisk {
   void relieve() {
     boolean waits = flattenWaits.getAndUpdate(rounds -> Math.max(0, rounds - 1)) > 0;
     boolean full = survey.diskFull() || waits;
+    if (survey.diskFull()) {
+      node.endScans();
+    }
     if (full) {
       node.deleteSpares();
     }

@@ -1,7 +1,6 @@
 package io.tensorhold.server.admin;
 
 import io.tensorhold.server.raft.ShardLog;
-import java.util.function.LongConsumer;
 
 /** Work that follows from the catalog, for the leader of each shard. Harmless to repeat. */
 interface ShardWork {
@@ -16,10 +15,12 @@ interface ShardWork {
   /** Whether a shard has done it. */
   boolean done(ShardLog shard);
 
-  /**
-   * Does it on a shard that this server leads.
-   *
-   * @param space called before each entry with the bytes that it may add; throws if they don't fit
-   */
-  void work(ShardLog shard, LongConsumer space);
+  /** Does it on a shard that this server leads. */
+  void work(ShardLog shard, Space space);
+
+  /** The disk, for work that adds to it. */
+  interface Space {
+    /** See {@link FullDisk#admit}. */
+    Runnable admit(long entryBytes);
+  }
 }

@@ -9,7 +9,7 @@ import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.command.LogEntry;
 import java.util.List;
 import java.util.Set;
-import java.util.function.LongConsumer;
+import java.util.stream.Gatherers;
 
 /**
  * Frees those versions of a deleted model that no fork reads. The model itself stays until its
@@ -21,6 +21,9 @@ import java.util.function.LongConsumer;
  * @param read the versions that stay
  */
 record UnreadVersions(String model, ParameterIds ids, Set<Long> read) implements ShardWork {
+  /** Each entry is fsynced, asks for a flush, and with tables waits for one that is running. */
+  private static final int IN_AN_ENTRY = 256;
+
   /** One for each deleted model that forks still read. */
   static List<UnreadVersions> due(CatalogState catalog) {
     return catalog.readVersionsOfDeleted().entrySet().stream()
@@ -48,11 +51,11 @@ record UnreadVersions(String model, ParameterIds ids, Set<Long> read) implements
   }
 
   @Override
-  public void work(ShardLog shard, LongConsumer space) {
-    for (long version : unread(shard)) {
-      VersionChange command = VersionChange.delete(version, ids.first(), ids.last());
-      shard.append(LogEntry.of(EntryFormat.version(command))).join();
-    }
+  public void work(ShardLog shard, Space space) {
+    unread(shard).stream()
+        .map(version -> EntryFormat.version(VersionChange.delete(version, ids.first(), ids.last())))
+        .gather(Gatherers.windowFixed(IN_AN_ENTRY))
+        .forEach(commands -> shard.append(LogEntry.of(EntryFormat.of(commands))).join());
   }
 
   private List<Long> unread(ShardLog shard) {

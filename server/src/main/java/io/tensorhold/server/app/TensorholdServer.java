@@ -276,7 +276,9 @@ public final class TensorholdServer implements AutoCloseable {
                     config.tls().clientCa(),
                     pages::page,
                     server.localPull()::pull,
-                    new HttpListener.Disk(data.files().uploads(), available)));
+                    new HttpListener.Disk(
+                        data.files().uploads(),
+                        () -> available.getAsLong() - node.promisedBytes())));
         log.info(
             "the web console is at {}://{}/",
             own.certificate() == null ? "http" : "https",

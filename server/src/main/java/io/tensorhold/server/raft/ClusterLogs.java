@@ -44,6 +44,11 @@ public interface ClusterLogs {
     return 2 * IntStream.range(0, shardCount()).mapToLong(i -> shard(i).overlayBytes()).sum();
   }
 
+  /** Free disk space that is not free for anything else: acknowledged pushes will take it. */
+  default long promisedBytes() {
+    return unwrittenBytes() + checkpointBytes();
+  }
+
   /** The shards whose replicas here wait for a repair or for disk space, outside their groups. */
   default List<Integer> stopped() {
     return List.of();

@@ -129,7 +129,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     this.hangingLogs = new HangingLogs(raft);
     this.hangingReplicas = new HangingReplicas(raft);
     this.fetcher =
-        new SnapshotFetcher(peers, catalog::addressOf, diskSpace, SnapshotFetcher.STALL_TIMEOUT);
+        new SnapshotFetcher(
+            peers,
+            catalog::addressOf,
+            () -> diskSpace.getAsLong() - promisedBytes(),
+            SnapshotFetcher.STALL_TIMEOUT);
     this.logs = new GroupLogs(files);
     this.left = new LeftReplicas(logs);
     this.reopener =
@@ -385,6 +389,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     shards.forEach(shard -> shard.stateMachine().deleteSpares());
   }
 
+  /** Gives up the scans for checksums, which keep deleted files, perhaps for hours. */
+  public void endScans() {
+    shards.forEach(shard -> shard.stateMachine().endScan());
+  }
+
   /** Disk space that freeing overwritten data needs; shards do that one at a time. */
   public long spaceForRewrite() {
     return shards.stream()
@@ -475,19 +484,20 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
 
   @Override
   public List<ShardStatus> held() {
-    return shards.stream()
-        .filter(shard -> raft.holds(shard.group()))
-        .map(
-            shard ->
-                new ShardStatus(
-                    shard.shard(),
-                    shard.leadership().leads(),
-                    raft.groups().committedMembers(shard.group()),
-                    List.of(),
-                    0,
-                    !shard.members().contains(raft.self().toString()),
-                    raft.groups().changing(shard.group())))
-        .toList();
+    return shards.stream().filter(shard -> raft.holds(shard.group())).map(this::statusOf).toList();
+  }
+
+  private ShardStatus statusOf(ShardReplica shard) {
+    // First: a change that ends meanwhile is then in the members.
+    List<List<String>> changing = raft.groups().changing(shard.group());
+    return new ShardStatus(
+        shard.shard(),
+        shard.leadership().leads(),
+        raft.groups().committedMembers(shard.group()),
+        List.of(),
+        0,
+        !shard.members().contains(raft.self().toString()),
+        changing);
   }
 
   @Override

@@ -363,6 +363,7 @@ final class ReplicaRepair implements AutoCloseable {
     resume(shard);
     if (!isDamaged(shard)) {
       shard.stateMachine().deleteSpares(); // the former log may be what has filled the disk
+      shard.stateMachine().endScan();
       messages.remove(shard);
       log.info("shard {} is repaired", shard.shard());
     }

@@ -6,15 +6,21 @@ import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ClusterSecret;
+import io.tensorhold.server.catalog.ParameterIds;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.ClusterNode;
+import io.tensorhold.server.raft.ShardLog;
 import io.tensorhold.server.raft.SingleServerNode;
+import io.tensorhold.server.shard.command.Command.VersionChange;
+import io.tensorhold.server.shard.command.EntryFormat;
+import io.tensorhold.server.shard.command.LogEntry;
 import io.tensorhold.server.store.StoreException;
 import io.tensorhold.wire.ShardHash;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -158,6 +164,24 @@ class ControllerTest {
       int home = ShardHash.shard(base.getSpec().getParameters(0).getId(), 0, 2);
       assertThat(flatten.done(node.shard(home))).isFalse();
       assertThat(flatten.done(node.shard(1 - home))).isTrue();
+    }
+  }
+
+  @Test
+  void unreadVersionsOfADeletedModelShareAnEntry(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ShardLog shard = server.node().shard(0);
+      ParameterIds ids = ParameterIds.of(RowEvictorTest.create(server.node(), "base", 0, 0));
+      for (long version = 1; version <= 20; version++) {
+        byte[] seal = EntryFormat.version(VersionChange.seal(version, ids.first(), ids.last()));
+        shard.append(LogEntry.of(seal)).join();
+      }
+      long before = shard.state().appliedIndex();
+
+      new UnreadVersions("base", ids, Set.of(7L)).work(shard, _ -> () -> {});
+
+      assertThat(shard.state().seals(ids.first())).containsOnlyKeys(7L);
+      assertThat(shard.state().appliedIndex() - before).isLessThan(5); // some are Ratis's own
     }
   }
 

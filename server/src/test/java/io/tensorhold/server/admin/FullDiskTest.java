@@ -38,6 +38,17 @@ class FullDiskTest {
   }
 
   @Test
+  void copiesOfReplicasLeaveTheSpaceOfWhatIsNotFlushed(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      long before = node.space().free();
+      node.shard(0).append(Tensors.register()).join();
+      node.shard(0).append(Tensors.assign(0)).join();
+      assertThat(before - node.space().free()).isBetween(1L << 20, 2L << 20);
+    }
+  }
+
+  @Test
   void writesAreTakenAsSoonAsTheOwnDiskHasSpace(@TempDir Path folder) throws IOException {
     try (SingleServerNode server = new SingleServerNode(folder, 1)) {
       AtomicBoolean full = new AtomicBoolean(true);

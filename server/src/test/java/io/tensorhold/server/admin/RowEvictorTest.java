@@ -132,7 +132,7 @@ class RowEvictorTest {
       ShardLog shard = node.shard(0);
       List<PendingFlatten> pending = node.catalog().state().pendingFlattens();
       for (PendingFlatten due : inOrder ? pending : pending.reversed()) {
-        new FlattenTask(due, node.catalog().state()).work(shard, bytes -> {});
+        new FlattenTask(due, node.catalog().state()).work(shard, _ -> () -> {});
         AtomicLong minutes = new AtomicLong(); // one pass for each reading of the clock
         try (RowEvictor _ =
             new RowEvictor(node, 1, () -> 60_000 * minutes.incrementAndGet(), () -> false)) {
@@ -159,7 +159,7 @@ class RowEvictorTest {
 
       ShardLog shard = node.shard(0);
       new FlattenTask(node.catalog().state().pendingFlattens().getFirst(), node.catalog().state())
-          .work(shard, _ -> {});
+          .work(shard, _ -> () -> {});
       assertThat(rows(shard, second)).isEqualTo(2);
       try (RowScan own = shard.state().rows().scanOwn(table(second), 0, Long.MIN_VALUE)) {
         assertThat(own.next()).isOne();
@@ -197,11 +197,39 @@ class RowEvictorTest {
         var _ =
             catchThrowable(
                 () ->
-                    task.work(node.shard(0), _ -> Objects.checkIndex(checks.getAndIncrement(), 4)));
+                    task.work(
+                        node.shard(0), _ -> () -> Objects.checkIndex(checks.getAndIncrement(), 3)));
       }
 
       assertThat(task.done(node.shard(0))).isTrue();
       assertThat(rows(node.shard(0), fork)).isEqualTo(keys.length);
+    }
+  }
+
+  /** The sweep after a deletion may not have ended, and the next one begins with a flush. */
+  @Test
+  @org.junit.jupiter.api.Tag("long")
+  void idleShardWithRowsOfVersionsFlushesAfterItsStart(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      Model model = create(node, "model", 0, 0);
+      push(node, model, Operation.ASSIGN, 1);
+      long version = seal(node, model);
+      push(node, model, Operation.ASSIGN, 2);
+      long table = table(model).id();
+      append(node, EntryFormat.version(VersionChange.delete(version + 1, table, table)));
+      long deleted = node.shard(0).state().appliedIndex();
+      SingleServerNode.until("the flush", () -> node.shard(0).state().flushedIndex() >= deleted);
+    }
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ShardLog shard = server.node().shard(0);
+      shard.fence().join();
+      long started = shard.state().appliedIndex();
+      assertThat(shard.state().flushedIndex()).isLessThan(started);
+
+      var _ = server.node().align(_ -> true, _ -> true);
+
+      SingleServerNode.until("the flush", () -> shard.state().flushedIndex() >= started);
     }
   }
 

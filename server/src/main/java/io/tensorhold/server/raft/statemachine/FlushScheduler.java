@@ -185,6 +185,18 @@ final class FlushScheduler {
     }
   }
 
+  /** Schedules a flush that the state asks for without an entry, as for sweeps after a start. */
+  void flushIfWanted(ShardState target) {
+    try {
+      if (target.flushedIndex() < target.appliedIndex()
+          && target.pressure() != FlushPressure.NONE) {
+        afterEntry(target, 0);
+      }
+    } catch (Refusal | StoreException | RejectedExecutionException closed) {
+      // The next call tries again.
+    }
+  }
+
   private boolean markScheduled() {
     return scheduledAt.compareAndSet(null, System.nanoTime());
   }

@@ -539,8 +539,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   }
 
   /**
-   * Opens a database that a fault has closed, and frees what exceeds the shard's share of the
-   * memory, as far as it is flushed.
+   * Opens a database that a fault has closed, frees what exceeds the shard's share of the memory,
+   * as far as it is flushed, and starts a flush that an idle shard wants.
    */
   public void tend() {
     ShardStore database = store;
@@ -550,6 +550,9 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     ShardState own = state;
     if (own != null && own.memoryBytes() > memory.of(shard())) {
       own.giveMemoryBack();
+    }
+    if (own != null) {
+      flushes.flushIfWanted(own);
     }
   }
 
@@ -567,13 +570,17 @@ public final class ShardStateMachine extends ReplicaStateMachine {
   public void deleteSpares() {
     retention.release();
     payloads.deleteSpares();
-    checksums.giveUp(); // its scan keeps deleted files, for hours
     ShardStore open = store;
     if (open != null && open.compactions().wantSpace()) {
       var _ = merges.schedule(open);
     } else if (open != null) {
       merges.reclaim(open);
     }
+  }
+
+  /** Gives up the scan for a checksum, and with it the deleted files that it keeps. */
+  public void endScan() {
+    checksums.giveUp();
   }
 
   /** Flushes the state as it is now within some seconds, in the background. */
