@@ -132,6 +132,28 @@ def test_an_overflow_is_sent_again_only_if_it_met_a_former_batch(client, name, s
     assert [*Counter((one.shard, one.header.part) for one in step._pushes).values()] == sent
 
 
+def test_an_attempt_after_an_overflow_meets_no_former_batch(client, name):
+    """Rank 1 has not come to its NONFINITE yet, and its finite part is still on the shard."""
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=100)
+    options = {"consistency": "bsp", "workers": 2, "allow_nonfinite": True}
+    client.create_model(name, {"u": [1], "v": [1]}, optimizer=clipped, **options)
+    with client.join(name, 0, 2) as first, client.join(name, 1, 2) as second:
+        slow = begin(second, 1)
+        second.send(slow, 1, {"v": ONE})
+        with pytest.raises(InvalidError, match="NONFINITE"):
+            first.complete(begin(first, 1), {1: {"v": np.inf * ONE}})
+        fast = begin(first, 2)
+        until(lambda: waiting(first) or (fast._pushes and fast._pushes[0].answer))
+        assert fast._pushes[0].answer is None
+        with pytest.raises(InvalidError, match="NONFINITE"):
+            second.complete(slow, {})
+        with ThreadPoolExecutor(1) as pool:
+            other = pool.submit(second.complete, begin(second, 4), {1: {"v": 0 * ONE}})
+            first.complete(fast, {1: {"v": 0 * ONE}})
+            other.result()
+    assert client.pull(name)["u"].item() == -3
+
+
 def test_applied_blocks_of_an_unanswered_message_count(client, name, caplog):
     """Rank 0 sends both tensors in each message, and rank 1 only one of them in time."""
     shapes = dict.fromkeys("ab", Tensor((1 << 14,), block_elements=256))

@@ -249,6 +249,7 @@ class StepCore:
             catalog_index=self._header.catalog_index,
             hyper=self._header.hyper,
             skip=self._header.skip,
+            overflown=self._header.overflown,
         )
         added: list[RowMessage] = []
         for name, (keys, values) in rows.items():

@@ -357,6 +357,16 @@ class SecondPhase:
         return ratios
 
 
+def overflown(pushes: Iterable[Push]) -> int:
+    """What the last sums of a step that are not finite were made of; 0 without any."""
+    answers = (
+        (one.answered_at, one.answer.sums.made_of)
+        for one in pushes
+        if isinstance(one.answer, data_pb2.PushResponse) and not _is_finite(one.answer.sums)
+    )
+    return max(answers, default=(0.0, 0))[1]
+
+
 def _is_finite(sums: data_pb2.StepSums) -> bool:
     terms = *sums.gradient, *sums.weights, *sums.directions, total_of_rows(sums.rows)
     return all(map(math.isfinite, terms))

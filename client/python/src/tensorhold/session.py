@@ -24,7 +24,7 @@ from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
-from tensorhold._two_phase import is_two_phase
+from tensorhold._two_phase import is_two_phase, overflown
 from tensorhold._unwinding import notes_unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
@@ -76,6 +76,8 @@ class WorkerCore:
         """Whether nothing had failed before `start` began the present step."""
         self._overflowed = False
         """Whether the last step was withdrawn since its norm is not finite: nothing is owed."""
+        self._overflown = (0, 0)
+        """The last such step, and what its sums were made of: the next attempt tells the shards."""
         self._begun: StepCore | None = None
         """The latest step, until it is made."""
         self._withdrawn = 0
@@ -330,6 +332,7 @@ class WorkerCore:
         )
         if is_two_phase(self.model):  # the second phase names pushes of the first
             self.session.numbers.keep()
+            step._header.overflown = self._overflown[1] if self._overflown[0] == number else 0
         step._claim = partial(WorkerCore._claim, weakref.proxy(self))
         self._begun, self._postponed = step, None
         return step
@@ -505,6 +508,8 @@ class WorkerCore:
                 self.encoder.begin()
                 self.encoder.made()
             elif isinstance(failure, TensorholdError) and failure.reason in REFUSED_FOR_ALL:
+                if "norm" in failure.details:
+                    self._overflown = step.number, overflown(step._pushes)
                 await self._withdraw()  # before other ranks' next gradients complete the step
                 self._overflowed = "norm" in failure.details and self._begun is None
             elif isinstance(failure, LimitError | DamagedError):

@@ -35,6 +35,7 @@ import io.tensorhold.proto.v1.StragglerPolicy;
 import io.tensorhold.wire.Crc32c;
 import io.tensorhold.wire.ShardHash;
 import java.lang.foreign.MemorySegment;
+import java.lang.foreign.ValueLayout;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.util.ArrayList;
@@ -447,6 +448,32 @@ class StepFactorsTest {
       payload.putFloat(gradient);
     }
     return StepPieces.send(server.address(), header.build(), payload.flip());
+  }
+
+  @Test
+  void nextWorkerOfARankKeepsAnOverflownAttemptFromItsOwn() throws Exception {
+    try (LocalServer server = LocalServer.shared();
+        TensorholdClient client = server.connect()) {
+      var _ = model(client, clipped("m", 2).toBuilder().setAllowNonfinite(true).build());
+      Worker quick = client.joinModel("m", new JoinOptions(0, 2));
+      Worker slow = client.joinModel("m", new JoinOptions(1, 2));
+      var overflowing = gradients(quick.model(), 0, 1);
+      Parameter tensor = quick.model().parameter(NAMES.getFirst());
+      overflowing.get(tensor).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, Float.POSITIVE_INFINITY);
+      CompletableFuture<?> failing = quick.step(1, overflowing);
+      Map<Integer, PushResponse> first = new HashMap<>();
+      shards(slow).forEach(one -> first.put(one, whole(server.address(), slow, one, 1 + one)));
+      assertThatThrownBy(failing::join).hasMessageContaining("NaN or infinite");
+      quick.abandon();
+
+      Worker next = client.joinModel("m", new JoinOptions(0, 2));
+      var _ = next.step(1, gradients(next.model(), 0, 2));
+      int shard = shardOf(tensor);
+      assertThat(whole(server.address(), slow, shard, 9).getSums())
+          .isEqualTo(first.get(shard).getSums());
+      next.abandon();
+      slow.abandon();
+    }
   }
 
   @Test

@@ -232,6 +232,7 @@ final class BlockMessage extends PushMessage {
             .setExpectTerm(expectedTerm)
             .setAttempt(step.repetition().attempt())
             .setReplacesAttempts(step.repetition().replaces())
+            .setOverflown(overflown)
             .setOpenStep(step.open());
     if (room != null) {
       sent.setRoom(room).setAnswerInRoom(step.updated() != null);

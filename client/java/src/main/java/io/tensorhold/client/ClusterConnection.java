@@ -66,6 +66,7 @@ final class ClusterConnection implements AutoCloseable {
       new ConcurrentHashMap<>();
   private final ReplicaChoice replicas = new ReplicaChoice();
   private final UnsavedPushes unsaved = new UnsavedPushes();
+  private final Overflows overflows = new Overflows();
   private final ExecutorService executor = Executors.newVirtualThreadPerTaskExecutor();
   private final LoadLeases loads = new LoadLeases(this);
   private final Map<TableFollowers.Key, TableFollowers> followers = new ConcurrentHashMap<>();
@@ -91,6 +92,10 @@ final class ClusterConnection implements AutoCloseable {
   /** What sessions have pushed to CHECKPOINTED models since the last checkpoint. */
   UnsavedPushes unsaved() {
     return unsaved;
+  }
+
+  Overflows overflows() {
+    return overflows;
   }
 
   /** The leases on the names of models that this client is loading. */

@@ -102,6 +102,9 @@ abstract class PushMessage {
   /** Why its sender does not want it any more; null: it does. */
   volatile @Nullable Throwable givenUp;
 
+  /** See {@link Overflows#before}; set before it is submitted. */
+  long overflown;
+
   private int position;
   private int part;
   private int parts;

@@ -285,6 +285,7 @@ final class RowMessage extends PushMessage {
             .setExpectTerm(expectedTerm)
             .setAttempt(step.repetition().attempt())
             .setReplacesAttempts(step.repetition().replaces())
+            .setOverflown(overflown)
             .setOpenStep(step.open());
     return (room == null ? sent : sent.setRoom(room)).build();
   }

@@ -111,6 +111,7 @@ final class TwoPhaseStep {
       ModelHandle model, List<PushMessage> messages, PushSender sender, ClusterConnection cluster) {
     TwoPhaseStep step = new TwoPhaseStep(model, messages, sender, cluster);
     long reserved = sender.reserve(); // acked_below stays below the messages of this step
+    messages.forEach(one -> one.overflown = cluster.overflows().before(model, one.step));
     messages.forEach(step::watch);
     CompletableFuture<PushResult> made =
         CompletableFuture.completedFuture(messages)
@@ -258,6 +259,7 @@ final class TwoPhaseStep {
         exchange(outdated, null);
         continue;
       }
+      noteOverflow(waiting);
       List<SquaredNorms> sums = sums(waiting);
       float scale = needs.scale() ? scale(model, sums, ofRows(waiting)) : 1;
       StepFactors.Builder factors = StepFactors.newBuilder().setGradientScale(scale);
@@ -348,6 +350,14 @@ final class TwoPhaseStep {
     return isFinite(waiting.stream().filter(i -> madeOf(i) == latest).toList())
         ? waiting.stream().filter(i -> madeOf(i) != latest && madeOf(i) != 0).toList()
         : List.of();
+  }
+
+  /** Notes the latest sums that are not finite, for the next attempt. */
+  private void noteOverflow(List<Integer> waiting) {
+    waiting.stream()
+        .filter(i -> !isFinite(List.of(i)))
+        .max(Comparator.comparingInt(i -> firstSeen.indexOf(madeOf(i))))
+        .ifPresent(i -> cluster.overflows().note(model, messages.get(i).step, madeOf(i)));
   }
 
   private long madeOf(int i) {

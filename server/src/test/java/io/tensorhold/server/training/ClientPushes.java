@@ -58,18 +58,24 @@ public final class ClientPushes {
       Message message,
       @Nullable ScaleFactors factors,
       boolean withoutPayload) {
-    return of(push, step, 0, message, factors, withoutPayload);
+    return of(push, step, 0, 0, message, factors, withoutPayload);
   }
 
   /** A push that names the lowest step that its worker takes part in. */
   public ClientPush of(Push push, long step, long open, Message message) {
-    return of(push, step, open, message, null, false);
+    return of(push, step, open, 0, message, null, false);
+  }
+
+  /** A push of a rank that has given its last attempt up for some norms. */
+  public ClientPush afterOverflow(Push push, long step, long overflown, Message message) {
+    return of(push, step, 0, overflown, message, null, false);
   }
 
   private ClientPush of(
       Push push,
       long step,
       long open,
+      long overflown,
       Message message,
       @Nullable ScaleFactors factors,
       boolean withoutPayload) {
@@ -84,6 +90,7 @@ public final class ClientPushes {
             step,
             0,
             false,
+            overflown,
             open,
             0,
             message,

@@ -143,6 +143,7 @@ public abstract class RequestChecks<H extends Message> {
         push.getStep(),
         push.getAttempt(),
         push.getReplacesAttempts(),
+        push.getOverflown(),
         push.getOpenStep(),
         push.getPosition(),
         new StepPart.Message(push.getRank(), push.getPart(), parts, crc.value()),

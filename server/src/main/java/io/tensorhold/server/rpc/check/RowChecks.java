@@ -184,6 +184,7 @@ public final class RowChecks extends RequestChecks<PushRowsHeader> {
         .setSkip(header.getSkip())
         .setAttempt(header.getAttempt())
         .setReplacesAttempts(header.getReplacesAttempts())
+        .setOverflown(header.getOverflown())
         .setPosition(header.getPosition())
         .setRank(header.getRank())
         .setPart(header.getPart())

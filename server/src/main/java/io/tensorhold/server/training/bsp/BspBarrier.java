@@ -107,7 +107,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
   public CompletableFuture<PushAck> contribute(ClientPush push, long term) {
     BspStep.Key key = new BspStep.Key(term, push.stepModel(), push.ofStep().number());
     try {
-      if (retry(key, push)) {
+      if (answerAgain(key, push) || retry(key, push)) {
         return push.done();
       }
       if (push.ofStep().withoutPayload()) {
@@ -191,6 +191,51 @@ public final class BspBarrier implements GradientBuffer.Holder {
     return objection == Outcome.UNFINISHED && key.number() > sink.begunStep(key.model())
         ? null
         : objection;
+  }
+
+  /**
+   * Keeps the attempts at a step apart that ranks make after norms that are not finite. The
+   * gradients of one that a push's rank has given up are removed. Whoever sends such a gradient
+   * again, or has lost an answer, gets the former norms: new ones would be of the others' next
+   * batches.
+   *
+   * @return whether the push is answered
+   */
+  private boolean answerAgain(BspStep.Key key, ClientPush push) {
+    if (!push.needs().any() || push.ofStep().factors() != null) {
+      return false;
+    }
+    Map<Arrival, PushAck.Norms> givenUp = new LinkedHashMap<>();
+    PushAck.Norms former;
+    synchronized (this) {
+      KnownNorms known = memory.norms(key);
+      if (known == null) {
+        return false;
+      }
+      BspStep step = steps.get(key);
+      if (known.noteOverflow(push) && step != null) {
+        givenUp.putAll(steps.removeOverflown(step));
+      }
+      former = known.ofOverflown(push);
+      PushAck.Norms lost = known.ofRetry(push);
+      // Not if its gradients were dropped for lack of memory, and are needed.
+      boolean held = step != null && step.arrivals.retriedBy(push) != null;
+      if (former == null && lost != null && (held || sums(key, lost).hasNonFiniteNorm())) {
+        former = lost;
+      }
+    }
+    givenUp.forEach((arrival, norms) -> arrival.push.done().complete(sums(key, norms)));
+    if (!givenUp.isEmpty()) {
+      buffer.release(pushes(givenUp.keySet()));
+    }
+    if (former != null) {
+      push.done().complete(sums(key, former));
+    }
+    return former != null;
+  }
+
+  private static PushAck sums(BspStep.Key key, PushAck.Norms norms) {
+    return new PushAck(0, key.term(), false, norms, null);
   }
 
   /**
@@ -469,8 +514,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
     PushAck.Norms norms =
         arrival.push.done().isDone() ? null : StepNorms.of(step, arrival, excluded);
     if (norms != null) {
-      step.known.tell(arrival);
-      answers.put(arrival, new PushAck(0, step.key.term(), false, norms, null));
+      step.known.tell(arrival, norms);
+      answers.put(arrival, sums(step.key, norms));
     }
   }
 

@@ -6,9 +6,12 @@ import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.bsp.BspStep.Item;
+import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
 import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -28,7 +31,7 @@ final class KnownNorms {
    * @param block null for rows
    * @param rows their sum, as {@link SquaredNorms#addRow} makes it
    * @param of the messages that brought the gradients, by rank
-   * @param sources by rank; see {@link io.tensorhold.server.training.sink.ClientPush#source}
+   * @param sources by rank; see {@link ClientPush#source}
    */
   record Measured(
       float scale,
@@ -59,6 +62,21 @@ final class KnownNorms {
   /** Of the sources that were measured. */
   private final Map<Long, Long> sessions = new HashMap<>();
 
+  /** By the number of a message, what each rank was last answered to it. */
+  private final Map<Integer, Answers> answers = new HashMap<>();
+
+  private record Answer(long source, int crc, long seq, PushAck.Norms norms) {}
+
+  private static final class Answers {
+    final Map<Integer, Answer> byRank = new HashMap<>();
+
+    /** Ranks that cut the step alike share it. */
+    PushAck.@Nullable Norms last;
+  }
+
+  /** What the norms were made of that ranks have given an attempt up for. */
+  private final Set<Long> overflown = new HashSet<>();
+
   KnownNorms(long modelId) {
     this.modelId = modelId;
   }
@@ -83,9 +101,42 @@ final class KnownNorms {
         : null;
   }
 
+  /** Notes the attempt that a push's rank has given up; whether that is news. */
+  boolean noteOverflow(ClientPush push) {
+    return push.ofStep().overflown() != 0 && overflown.add(push.ofStep().overflown());
+  }
+
+  /** The norms that a message was answered with, if its attempt is given up by all; else null. */
+  PushAck.@Nullable Norms ofOverflown(ClientPush push) {
+    Answer answer = answerTo(push);
+    return answer != null && overflown.contains(answer.norms.madeOf()) ? answer.norms : null;
+  }
+
+  /** The norms that this very push was answered with, which were lost on their way; else null. */
+  PushAck.@Nullable Norms ofRetry(ClientPush push) {
+    Answer answer = answerTo(push);
+    return answer != null && answer.seq == push.tag().seq() ? answer.norms : null;
+  }
+
+  private @Nullable Answer answerTo(ClientPush push) {
+    Answers all = answers.get(push.ofStep().message().part());
+    Answer answer = all == null ? null : all.byRank.get(push.rank());
+    return answer != null
+            && answer.source == push.source()
+            && answer.crc == push.ofStep().message().crc()
+        ? answer
+        : null;
+  }
+
   /** Notes that a rank is answered with the norms of what it has sent. */
-  void tell(Arrival arrival) {
-    int rank = arrival.push.rank();
+  void tell(Arrival arrival, PushAck.Norms answer) {
+    ClientPush push = arrival.push;
+    int rank = push.rank();
+    Answers ofPart = answers.computeIfAbsent(push.ofStep().message().part(), _ -> new Answers());
+    PushAck.Norms shared = answer.equals(ofPart.last) ? ofPart.last : answer;
+    ofPart.last = shared;
+    ofPart.byRank.put(
+        rank, new Answer(push.source(), push.ofStep().message().crc(), push.tag().seq(), shared));
     answeredRanks.set(rank);
     for (Item item : arrival.items) {
       Measured norms = Objects.requireNonNull(item.measured);

@@ -55,6 +55,11 @@ final class StepMemory {
         : new KnownNorms(push.modelId());
   }
 
+  /** The same, if it has had a gradient. */
+  @Nullable KnownNorms norms(BspStep.Key key) {
+    return norms.get(key);
+  }
+
   /** Notes a push that is part of a step now. */
   void begin(BspStep.Key key, ClientPush push) {
     if (sink.begunStep(key.model()) < key.number()) {

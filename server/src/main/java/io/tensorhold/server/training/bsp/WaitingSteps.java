@@ -6,6 +6,7 @@ import io.tensorhold.server.base.RefCountedMemory;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.sink.PushSink;
 import io.tensorhold.server.training.worker.MissingRanks;
@@ -99,6 +100,20 @@ final class WaitingSteps {
     givenUp.forEach(step::remove);
     removeIfEmpty(step);
     return givenUp.stream().map(one -> one.push).toList();
+  }
+
+  /** Removes the pushes of attempts that all ranks give up; returns them with their norms. */
+  Map<Arrival, PushAck.Norms> removeOverflown(BspStep step) {
+    Map<Arrival, PushAck.Norms> removed = new LinkedHashMap<>();
+    for (Arrival arrival : List.copyOf(step.arrivals)) {
+      PushAck.Norms norms = step.known.ofOverflown(arrival.push);
+      if (norms != null && !arrival.underWay()) {
+        step.remove(arrival);
+        removed.put(arrival, norms);
+      }
+    }
+    removeIfEmpty(step);
+    return removed;
   }
 
   /** A copy, in order. */

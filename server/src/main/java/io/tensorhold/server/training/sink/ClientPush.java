@@ -58,6 +58,7 @@ public record ClientPush(
    *
    * @param attempt of its session at the step; 0: the first
    * @param replaces whether its worker has given up the earlier attempts
+   * @param overflown tells the norms that its rank has given the last attempt up for; 0: none
    * @param open the lowest step that its worker still takes part in; 0: not known
    * @param position number of blocks and pieces that the worker sends before, to any shard; 0: not
    *     known
@@ -75,6 +76,7 @@ public record ClientPush(
       long number,
       long attempt,
       boolean replaces,
+      long overflown,
       long open,
       int position,
       Message message,
@@ -266,6 +268,7 @@ public record ClientPush(
             of.number(),
             of.attempt(),
             of.replaces(),
+            of.overflown(),
             of.open(),
             of.position(),
             of.message(),
@@ -288,6 +291,7 @@ public record ClientPush(
             of.number(),
             of.attempt(),
             of.replaces(),
+            of.overflown(),
             of.open(),
             of.position(),
             of.message(),
@@ -311,6 +315,7 @@ public record ClientPush(
             of.number(),
             retry.ofStep().attempt(),
             retry.ofStep().replaces(),
+            of.overflown(),
             retry.ofStep().open(),
             of.position(),
             of.message(),

@@ -108,7 +108,7 @@ class ManyTablesTest {
     ClientPush.RowPieces all = new ClientPush.RowPieces(0, ranges);
     ClientPush.Step step =
         new ClientPush.Step(
-            1, 0, false, 1, table, message, 0, all, null, 0, false, false, ModelHyper.NONE);
+            1, 0, false, 0, 1, table, message, 0, all, null, 0, false, false, ModelHyper.NONE);
     return new ClientPush(MODEL, 0, rows, Set.of(record), step, 0, 0, new CompletableFuture<>());
   }
 

@@ -146,6 +146,7 @@ class SlicedNormsTest {
             1,
             0,
             false,
+            0,
             1,
             0,
             message,

@@ -41,6 +41,8 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Two-phase steps whose scale factors no rank brings to a shard, and the steps behind them. */
 class UnscaledStepsTest {
@@ -75,6 +77,9 @@ class UnscaledStepsTest {
   private BspBarrier barrier;
   private long seq;
 
+  /** What the next pushes name. */
+  private long overflown;
+
   @BeforeEach
   void start(@TempDir Path folder) {
     shard = new SimulatedShard(folder, (part, push) -> applied.add(part.step()));
@@ -106,14 +111,18 @@ class UnscaledStepsTest {
     payload.content().fill((byte) 0).set(ValueLayout.JAVA_FLOAT_UNALIGNED, 0, first);
     BlockPush push =
         new BlockPush(
-            List.of(new Tag(10 + message.rank(), ++seq, seq)),
+            List.of(new Tag(shard.live.get(message.rank()).getSession(), ++seq, seq)),
             Operation.GRADIENT,
             IntStream.of(blocks)
                 .mapToObj(block -> new Part(1, block, Codec.F32, BYTES, new int[0]))
                 .toList(),
             payload);
     try {
-      return barrier.contribute(PUSHES.of(push, step, message, factors, false), 1);
+      return barrier.contribute(
+          overflown == 0
+              ? PUSHES.of(push, step, message, factors, false)
+              : PUSHES.afterOverflow(push, step, overflown, message),
+          1);
     } finally {
       push.release();
     }
@@ -193,6 +202,43 @@ class UnscaledStepsTest {
     var _ = push(new Message(0, 1, 2, 0), 1, null, 0, 1);
     assertThat(whole).isCompletedWithValueMatching(PushAck::hasNonFiniteNorm);
     assertThat(push(new Message(0, 0, 2, 1), 1, null, 1, 0)).as("the next attempt").isNotDone();
+  }
+
+  /** Gives a rank a new session, as its worker does to withdraw a step. */
+  private void joinAgain(int rank, long session) {
+    shard.live.put(rank, WorkerSession.newBuilder().setSession(session).build());
+    shard.command(EntryFormat.claim(1, rank, session, true, 0));
+    sweep();
+  }
+
+  /** The other rank has given the step up, and its next batch is here. */
+  @ParameterizedTest
+  @ValueSource(floats = {Float.NaN, 1})
+  void pushWhoseAnswerWasLostGetsTheSameNorms(float first) {
+    var _ = push(new Message(0, 0, 1, 0), 1, null, first, 0);
+    PushAck lost = push(new Message(1, 0, 1, 0), 1, null, 0, 0).resultNow();
+    long its = seq;
+    joinAgain(0, 12);
+    var _ = push(new Message(0, 0, 1, 1), 1, null, 3, 0);
+    seq = its - 1;
+    assertThat(push(new Message(1, 0, 1, 0), 1, null, 0, 0)).isCompletedWithValue(lost);
+  }
+
+  /** Another shard has overflown. Rank 0 could otherwise give up a second attempt alone. */
+  @Test
+  void attemptAfterAnOverflowWaitsForTheOthersNextGradients() {
+    var _ = push(new Message(0, 0, 1, 0), 1, null, 1, 0);
+    PushAck first = push(new Message(1, 0, 1, 0), 1, null, 1, 0).resultNow();
+    joinAgain(0, 12);
+    overflown = first.norms().madeOf();
+    CompletableFuture<PushAck> next = push(new Message(0, 0, 1, 1), 1, null, 3, 0);
+    overflown = 0;
+    assertThat(push(new Message(1, 0, 1, 0), 1, null, 1, 0)).isCompletedWithValue(first);
+    assertThat(next).isNotDone();
+
+    joinAgain(1, 13);
+    var _ = push(new Message(1, 0, 1, 1), 1, null, 5, 0);
+    assertThat(next.resultNow().norms().blocks().getFirst().gradient()).isEqualTo(16);
   }
 
   @Test
