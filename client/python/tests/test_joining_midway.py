@@ -9,10 +9,10 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 from conftest import Server, until
+from placement import names_by_shard
 
 import tensorhold
 from tensorhold import Optimizer, _two_phase
-from tensorhold._layout import shards_of, shards_of_keys
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.v1.training_pb2 import ShardSteps
@@ -70,9 +70,8 @@ def test_a_new_leader_takes_no_scale_of_the_gradients_before_it(request):
 
 def by_shard(model: tensorhold.Model) -> tuple[list[str], list[str]]:
     """The tensors of a model's lowest shard, and the others."""
-    at = {name: int(shards_of(model[name].placed_as, 0, 1, model.shard_count)[0]) for name in model}
-    lowest = [name for name in at if at[name] == min(at.values())]
-    return lowest, [name for name in at if name not in lowest]
+    lowest, *_ = names_by_shard(model)
+    return lowest, [name for name in model if name not in lowest]
 
 
 def norm(client: tensorhold.Client, name: str) -> float:
@@ -191,11 +190,7 @@ def test_a_rank_joins_in_the_middle_of_a_step_larger_than_its_window(server, cli
         consistency="bsp",
         workers=2,
     )
-
-    def shard(tensor: str) -> int:
-        return int(shards_of_keys(model[tensor].placed_as, np.zeros(1, int), model.shard_count)[0])
-
-    first = min(gradients, key=shard)
+    first = names_by_shard(model)[0][0]
     rest = {tensor: one for tensor, one in gradients.items() if tensor != first}
     with tensorhold.connect(server.address, deadline=60, in_flight=1 << 20) as late:
         zero = client.join(name, 0, 2)

@@ -11,13 +11,13 @@ import urllib.request
 import numpy as np
 import pytest
 from conftest import Server, until
+from placement import shard_of
 from test_joining_midway import in_background
 from test_training import together
 from test_unlike_ranks import assert_one_is_told
 
 import tensorhold
 from tensorhold import Optimizer, TableSpec
-from tensorhold._layout import shards_of
 from tensorhold._waits import training_status
 
 pytestmark = pytest.mark.long
@@ -215,11 +215,6 @@ def test_the_last_message_of_a_long_step_is_read_while_all_others_wait(short_ser
         last = tensors[-1].name
         assert client.pull("long", [last])[last] == -1
         client.delete_model("long")
-
-
-def shard_of(tensor: tensorhold.Parameter) -> int:
-    """The shard of a tensor's first block."""
-    return int(shards_of(tensor.placed_as, 0, 1, tensor.model.shard_count)[0])
 
 
 @pytest.fixture(scope="module")

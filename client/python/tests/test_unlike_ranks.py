@@ -12,12 +12,12 @@ import numpy as np
 import pytest
 import torch
 from conftest import until
+from placement import names_by_shard
 from test_steps import waits
 from test_training import together
 
 import tensorhold
 from tensorhold import GradientCodec, Optimizer, Tensor, _waits
-from tensorhold._layout import shards_of_keys
 from tensorhold._steps import StepCore
 from tensorhold._waits import training_status
 from tensorhold.torch import RemoteOptimizer, create_from_module, pull_state_dict
@@ -298,13 +298,8 @@ def test_a_worker_that_is_closed_after_a_failed_step_is_missing(client, name):
 
 
 def of_one_shard(model: tensorhold.Model) -> list[str]:
-    """Those tensors of one block that lie on the shard of the first."""
-    shards = {
-        one: int(shards_of_keys(model[one].placed_as, np.zeros(1, np.int64), model.shard_count)[0])
-        for one in model
-    }
-    first = next(iter(shards.values()))
-    return [one for one, shard in shards.items() if shard == first]
+    """The tensors of one block on the shard that has most."""
+    return max(names_by_shard(model), key=len)
 
 
 def test_ranks_that_send_their_tensors_in_different_orders_make_steps(client, name):

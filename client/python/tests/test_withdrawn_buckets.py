@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,8 +12,9 @@ import pytest
 import torch
 from conftest import until
 
-from tensorhold import GradientCodec, InvalidError, Optimizer, Tensor, UnavailableError
+from tensorhold import GradientCodec, InvalidError, Optimizer, TableSpec, Tensor, UnavailableError
 from tensorhold._steps import StepCore
+from tensorhold._two_phase import SecondPhase
 from tensorhold._waits import training_status
 from tensorhold.errors import error
 from tensorhold.torch import RemoteOptimizer
@@ -152,6 +155,47 @@ def test_an_attempt_after_an_overflow_meets_no_former_batch(client, name):
             first.complete(fast, {1: {"v": 0 * ONE}})
             other.result()
     assert client.pull(name)["u"].item() == -3
+
+
+def test_nor_does_one_with_rows(client, name, monkeypatch):
+    clipped = Optimizer("sgd", {"lr": 1}, clip_norm=100)
+    options = {"consistency": "bsp", "workers": 2, "allow_nonfinite": True}
+    model = client.create_model(name, {"t": TableSpec(1)}, optimizer=clipped, **options)
+    keys, ones = np.arange(64), np.ones((64, 1), np.float32)
+    before = client.pull_rows(model.table("t"), keys)
+    run, may_go_on = SecondPhase.run, threading.Event()
+
+    async def rank_1_is_slow(phase):
+        if phase._pushes[0].header.rank == 1:
+            await asyncio.to_thread(may_go_on.wait, 60)
+        await run(phase)
+
+    def overflow(worker, gradients):
+        with pytest.raises(InvalidError, match="NONFINITE"):
+            worker.step({}, {"t": (keys, gradients)})
+
+    def is_answered() -> bool:
+        step = first.core._begun
+        return step is not None and any(push.answer for push in step._pushes)
+
+    def waits_everywhere() -> bool:
+        shards = first._loop.run(training_status(first.core.cluster, model.id)).shards
+        return all(any(1 in wait.missing for wait in shard.waits) for shard in shards)
+
+    monkeypatch.setattr(SecondPhase, "run", rank_1_is_slow)
+    first, second = (client.join(name, rank, 2) for rank in (0, 1))
+    with ThreadPoolExecutor(2) as pool, first, second:
+        slow = pool.submit(overflow, second, ones)
+        overflow(first, np.where(keys[:, None] == 0, np.inf, ones))
+        fast = pool.submit(first.step, {}, {"t": (keys, 2 * ones)})
+        until(lambda: is_answered() or waits_everywhere())
+        met_former = is_answered()
+        may_go_on.set()
+        assert not met_former
+        slow.result()
+        second.step({}, {"t": (keys, 4 * ones)})
+        fast.result()
+    np.testing.assert_allclose(client.pull_rows(model.table("t"), keys), before - 3, rtol=1e-6)
 
 
 def test_applied_blocks_of_an_unanswered_message_count(client, name, caplog):
