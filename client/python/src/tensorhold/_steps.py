@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from tensorhold._arrays import NATIVE, Array, fill_aliases, memory
+from tensorhold._arrays import Array, fill_aliases, memory
 from tensorhold._blocks import BlockPart, BlockPush, Message
 from tensorhold._hyper import Hyper, hyper_groups
 from tensorhold._loop import first_ended, in_thread, together, uninterrupted
@@ -24,6 +24,7 @@ from tensorhold._push import Push, Updated
 from tensorhold._push_check import check_rows, require_computable, require_optimizer
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
+from tensorhold._step_arrays import by_own_names, codec_of_all, receivers_of
 from tensorhold._two_phase import (
     PartsAgain,
     SecondPhase,
@@ -60,56 +61,10 @@ class StepRecord:
     pulled_bytes: int
 
 
-def _codec_of_all(model: Model, targets: Mapping[str, Array]) -> Codec:
-    """The codec of updated values, which an answer has in common."""
-    dtypes = {array.dtype for array in targets.values()} or {np.dtype("<f4")}
-    for name, array in targets.items():
-        parameter = model[name]
-        if len(dtypes) > 1 or array.dtype not in NATIVE or array.size != parameter.elements:
-            raise error(
-                "DTYPE_INVALID",
-                f"updated values of {name}: value={array.dtype}{list(array.shape)} "
-                f"allowed={', '.join(map(str, NATIVE))} (uint16: the bits of bf16), the same for "
-                f"all, {list(parameter.shape)}",
-            )
-    return NATIVE[dtypes.pop()]
-
-
 def _answered_in_turn(model: Model) -> bool:
     """Whether each message of a step is answered without later ones, however late it comes."""
     timed = model.spec.on_straggler in (types_pb2.PROCEED, types_pb2.FAIL)
     return model.consistency == "asp" or (model.consistency == "bsp" and not timed)
-
-
-def _receivers(plan: StepPlan, targets: Mapping[str, Array]) -> dict[str, Array]:
-    """The arrays that updated values are received into: the targets, or contiguous copies."""
-    stepped = {parameter.id for bucket in plan.buckets for parameter in bucket}
-    receivers = {name: one for name, one in targets.items() if plan.model[name].id in stepped}
-    for name, array in [*receivers.items()]:
-        if array.flags.writeable:
-            receivers[name] = array if array.flags.c_contiguous else array.copy()
-        else:
-            raise error(
-                "SHAPE_INVALID",
-                f"updated values of {name}: value=a read-only array allowed=a writable one",
-            )
-    return receivers
-
-
-def _by_own_names(model: Model, gradients: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The same with those that are given under aliases under the names of their tensors."""
-    own: dict[str, Any] = {}
-    for alias, name in model.aliases.items():
-        gradient = gradients.get(alias)
-        if gradient is not None:
-            if name in own or gradients.get(name) is not None:
-                raise error(
-                    "REQUEST_INVALID",
-                    f"{alias} and {name} are one tensor, which has two gradients in the step: "
-                    f"give one, under any of its names",
-                )
-            own[name] = gradient
-    return {**gradients, **own} if own else gradients
 
 
 class StepCore:
@@ -207,8 +162,8 @@ class StepCore:
         self._receivers: dict[str, Array] = {}
         self._updated: Updated | None = None
         if targets is not None:
-            codec = _codec_of_all(model, targets)
-            self._receivers = _receivers(plan, targets)
+            codec = codec_of_all(model, targets)
+            self._receivers = receivers_of(plan, targets)
             places = {model[name].id: memory(array) for name, array in self._receivers.items()}
             self._header.pull_codec = codec  # type: ignore[assignment]
             self._updated = session.updated_into(model, places, codec)
@@ -302,7 +257,7 @@ class StepCore:
     def checked(self, bucket: int, gradients: Mapping[str, Any]) -> Gradients:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
         self._use()
-        named = _by_own_names(self._model, gradients)
+        named = by_own_names(self._model, gradients)
         self._given.update(name for name, gradient in named.items() if gradient is not None)
         flat = {}
         for parameter in self._plan.buckets[bucket]:

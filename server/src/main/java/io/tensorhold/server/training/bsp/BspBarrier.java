@@ -14,7 +14,6 @@ import io.tensorhold.server.shard.command.Push.Operation;
 import io.tensorhold.server.shard.command.ScaleFactors;
 import io.tensorhold.server.shard.command.StepPart;
 import io.tensorhold.server.training.bsp.BspStep.Arrival;
-import io.tensorhold.server.training.bsp.BspStep.Item;
 import io.tensorhold.server.training.sink.ClientPush;
 import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
@@ -24,7 +23,6 @@ import java.lang.foreign.MemorySegment;
 import java.util.ArrayList;
 import java.util.BitSet;
 import java.util.Collection;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -77,6 +75,8 @@ public final class BspBarrier implements GradientBuffer.Holder {
   /** Of steps, apart from the pushes that wait. */
   private final StepMemory memory;
 
+  private final ReadyItems ready;
+
   /** Of its pushes; the replica can't be asked once it has moved to another server. */
   private volatile int shard = -1;
 
@@ -96,6 +96,7 @@ public final class BspBarrier implements GradientBuffer.Holder {
     this.nanos = nanos;
     this.recentWaits = new RecentWaits(nanos);
     this.numbered = numbered;
+    this.ready = new ReadyItems(kernels, sink, roster, steps, memory, nanos, numbered);
   }
 
   /**
@@ -220,22 +221,18 @@ public final class BspBarrier implements GradientBuffer.Holder {
       PushAck.Norms lost = known.ofRetry(push);
       // Not if its gradients were dropped for lack of memory, and are needed.
       boolean held = step != null && step.arrivals.retriedBy(push) != null;
-      if (former == null && lost != null && (held || sums(key, lost).hasNonFiniteNorm())) {
+      if (former == null && lost != null && (held || key.sums(lost).hasNonFiniteNorm())) {
         former = lost;
       }
     }
-    givenUp.forEach((arrival, norms) -> arrival.push.done().complete(sums(key, norms)));
+    givenUp.forEach((arrival, norms) -> arrival.push.done().complete(key.sums(norms)));
     if (!givenUp.isEmpty()) {
       buffer.release(pushes(givenUp.keySet()));
     }
     if (former != null) {
-      push.done().complete(sums(key, former));
+      push.done().complete(key.sums(former));
     }
     return former != null;
-  }
-
-  private static PushAck sums(BspStep.Key key, PushAck.Norms norms) {
-    return new PushAck(0, key.term(), false, norms, null);
   }
 
   /**
@@ -394,129 +391,16 @@ public final class BspBarrier implements GradientBuffer.Holder {
   private void proceed(BspStep step, Collection<Arrival> some, @Nullable ScaleFactors brought) {
     locked(() -> steps.removeGivenUp(step))
         .forEach(push -> refuse(push, PushRefusals.sendAgain("its session has gone on")));
-    List<StepBatch> batches = new ArrayList<>();
-    Map<Arrival, PushAck> measured = new LinkedHashMap<>();
-    Map<Arrival, Throwable> failed = new LinkedHashMap<>();
-    List<Arrival> nonFinite;
-    synchronized (this) {
-      if (steps.first(step.key) != step || !steps.unfinished(step).isEmpty()) {
-        return;
-      }
-      Set<Integer> excluded = steps.excluded(step);
-      Set<Item> seen = new HashSet<>();
-      for (Arrival arrival : List.copyOf(some)) {
-        for (List<Item> items : step.ready(arrival, excluded, seen)) {
-          if (!step.complete(items.getFirst(), excluded)) {
-            continue; // a push that it had has just failed with other items
-          }
-          try {
-            StepBatch batch = next(step, items, brought, excluded, measured);
-            if (batch != null) {
-              batches.add(batch);
-              items.forEach(seen::remove); // some may not have fitted
-            }
-          } catch (RuntimeException | OutOfMemoryError e) {
-            for (Arrival one : BspStep.arrivals(items)) {
-              if (!one.underWay()) {
-                step.remove(one);
-                failed.put(one, e);
-              }
-            }
-          }
-        }
-      }
-      for (Arrival arrival : some) {
-        if (arrival.asksForNorms()
-            && !measured.containsKey(arrival)
-            && step.known.isMeasured(arrival, roster::ended)) {
-          measure(step, arrival, excluded, measured);
-        }
-      }
-      // Their ranks give the step up one by one: the next attempt of the first must not find these.
-      nonFinite =
-          measured.keySet().stream()
-              .filter(
-                  one ->
-                      measured.get(one).hasNonFiniteNorm()
-                          && !one.underWay()
-                          && !failed.containsKey(one))
-              .toList();
-      nonFinite.forEach(step::removeKeepingNorms);
-      steps.removeIfEmpty(step);
-    }
-    failed.forEach((arrival, why) -> refuse(arrival.push, why));
-    measured.forEach((arrival, sums) -> arrival.push.done().complete(sums));
-    buffer.changed(pushes(measured.keySet()));
-    buffer.release(pushes(nonFinite));
-    batches.forEach(this::send);
+    ReadyItems.Work work = locked(() -> ready.take(step, some, brought));
+    work.failed().forEach((arrival, why) -> refuse(arrival.push, why));
+    work.measured().forEach((arrival, sums) -> arrival.push.done().complete(sums));
+    buffer.changed(pushes(work.measured().keySet()));
+    buffer.release(pushes(work.nonFinite()));
+    work.batches().forEach(this::send);
   }
 
   private static List<ClientPush> pushes(Collection<Arrival> arrivals) {
     return arrivals.isEmpty() ? List.of() : arrivals.stream().map(one -> one.push).toList();
-  }
-
-  /** Marks complete items as sent; null if they can't be sent now. */
-  private @Nullable StepBatch next(
-      BspStep step,
-      List<Item> items,
-      @Nullable ScaleFactors brought,
-      Set<Integer> excluded,
-      Map<Arrival, PushAck> answers) {
-    List<Arrival> arrivals = BspStep.arrivals(items);
-    if (!memory.isAgreed(
-        step, arrivals, () -> !steps.givenUpBy(step.key).isEmpty(), nanos.getAsLong())) {
-      return null;
-    }
-    ClientPush any = arrivals.getFirst().push;
-    ScaleFactors factors = null;
-    if (any.needs().any()) {
-      // What another part of the step was made with counts before anything that a rank says.
-      factors = sink.factors(step.key.model(), step.key.number());
-      for (int i = 0; factors == null && i < arrivals.size(); i++) {
-        ScaleFactors known = step.known.factors(arrivals.get(i), items);
-        factors = known != null && any.suffice(known) ? known : null;
-      }
-      if (factors == null) {
-        Float scale = brought == null ? null : brought.gradientScale();
-        if (items.stream().anyMatch(item -> item.measured == null)) {
-          step.progressed(nanos.getAsLong());
-        }
-        new StepNorms(kernels, sink, step).measure(items, arrivals, scale);
-        arrivals.forEach(arrival -> measure(step, arrival, excluded, answers));
-        return null;
-      }
-    }
-    StepBatch batch = StepBatch.of(step, items, factors);
-    if (batch == null) {
-      step.deferred = true;
-      return null;
-    }
-    if (numbered.getAsBoolean() && !batch.cutAlike()) {
-      throw new Refusal(
-          Reason.REQUEST_INVALID,
-          "%s, which a server of an earlier release can't apply: finish the upgrade of the servers, or %s"
-              .formatted(
-                  batch.items().size() < items.size()
-                      ? "the rows of all ranks on one shard exceed one entry of its log"
-                      : "the ranks cut their gradients into different messages",
-                  batch.items().size() < items.size()
-                      ? "use the clients of that release"
-                      : "give all ranks the same client"));
-    }
-    step.deferred |= batch.items().size() < items.size();
-    batch.items().forEach(item -> item.sent = true);
-    return batch;
-  }
-
-  /** Answers a push with the norms of what it has, if all of it is measured. */
-  private static void measure(
-      BspStep step, Arrival arrival, Set<Integer> excluded, Map<Arrival, PushAck> answers) {
-    PushAck.Norms norms =
-        arrival.push.done().isDone() ? null : StepNorms.of(step, arrival, excluded);
-    if (norms != null) {
-      step.known.tell(arrival, norms);
-      answers.put(arrival, sums(step.key, norms));
-    }
   }
 
   private void send(StepBatch batch) {

@@ -12,6 +12,7 @@ import io.tensorhold.server.shard.command.RowPush;
 import io.tensorhold.server.shard.command.StepPart.Message;
 import io.tensorhold.server.training.bsp.KnownNorms.Measured;
 import io.tensorhold.server.training.sink.ClientPush;
+import io.tensorhold.server.training.sink.PushAck;
 import io.tensorhold.server.training.sink.PushRefusals;
 import io.tensorhold.server.training.worker.RankSet;
 import java.util.ArrayList;
@@ -39,6 +40,11 @@ final class BspStep {
     /** Another step of the same term and model. */
     Key at(long other) {
       return new Key(term, model, other);
+    }
+
+    /** The answer to a push of the step's first phase. */
+    PushAck sums(PushAck.Norms norms) {
+      return new PushAck(0, term, false, norms, null);
     }
 
     @Override
