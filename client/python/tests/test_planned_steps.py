@@ -82,6 +82,29 @@ def test_step_that_is_replaced_with_rows_is_refused_too(client, name):
             worker.finish(replaced)
 
 
+@pytest.mark.parametrize("later", ["a", "aa", "b"])
+@pytest.mark.parametrize(
+    ("consistency", "clip_norm", "dtype"),
+    [("asp", 0, np.float32), ("bsp", 0, np.float16), ("bsp", 1e6, np.uint16)],
+)
+def test_step_whose_number_is_made_only_warns(client, name, later, consistency, clip_norm, dtype):
+    optimizer = Optimizer("sgd", {"lr": 1}, clip_norm=clip_norm)
+    shapes = {"a": (2, 2), "b": (2, 2)}
+    client.create_model(name, shapes, optimizer=optimizer, consistency=consistency, workers=1)
+    targets = {"a": np.full(4, 9, dtype)}
+    with client.join(name, 0) as worker:
+        void = worker.begin(worker.plan([[worker.model["a"]]]), targets)
+        for tensor in later:
+            worker.step({tensor: ONES.reshape(2, 2)})
+        with pytest.warns(UserWarning, match="was replaced by another step"):
+            worker.finish(void, {"a": 100 * ONES.reshape(2, 2)})
+        assert worker.last_step == len(later)
+    made = client.pull(name)["a"].reshape(-1)
+    assert (made == -later.count("a")).all()
+    expected = made.view(np.uint32) >> 16 if dtype is np.uint16 else made
+    np.testing.assert_array_equal(targets["a"], expected)
+
+
 def test_replaced_step_leaves_no_residual(client, name):
     client.create_model(name, {"w": (4,)}, optimizer=SGD, consistency="bsp", workers=1)
     with client.join(name, 0, gradients=tensorhold.GradientCodec("topk", fraction=0.5)) as worker:

@@ -25,6 +25,7 @@ from tensorhold._push_check import check_rows, require_computable, require_optim
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
 from tensorhold._step_arrays import by_own_names, codec_of_all, receivers_of
+from tensorhold._tensors import pull_tensors
 from tensorhold._two_phase import (
     PartsAgain,
     SecondPhase,
@@ -95,6 +96,8 @@ class StepCore:
         """Whether all shards have made it, and its targets have the updated values."""
         self._claim: Callable[[StepCore], None] = lambda _: None
         """Called before anything of it leaves: refuses it if another step has its number."""
+        self._is_void = False
+        """Whether its number was made before anything of it had left: nothing does, then."""
         self._session, self._plan, self._encoder = session, plan, encoder
         self._model = model = plan.model
         self._began = time.monotonic()
@@ -315,7 +318,7 @@ class StepCore:
                 fill = partial(self._fill, bucket, first)
                 quick = _quick(self._encoder.codec)
                 self._buckets.append(await self._computed([bucket], quick, fill))
-                if not self._clips:
+                if not (self._clips or self._is_void):
                     self._start(self._pushes_of(self._buckets[-1]))
             self._note(flat)
             self._unsent.pop(bucket, None)
@@ -426,6 +429,19 @@ class StepCore:
                 await self._watched(messages)
             else:
                 await self._catch_up(messages, await self._answers())
+        self._fill_targets()
+
+    async def _pull_instead(self) -> None:
+        """Ends a void step: its targets get the values that its successors have made."""
+        await together(*self._encodes)
+        model = self._model
+        out = {name: one.reshape(model[name].shape) for name, one in self._receivers.items()}
+        if out:
+            codec = codec_of_all(model, out).name.lower()
+            await pull_tensors(self._session.cluster, model, out, codec, out, 0)
+        self._fill_targets()
+
+    def _fill_targets(self) -> None:
         fill_aliases(self._model, self._receivers)
         for name, received in self._receivers.items():
             if received is not self._targets[name]:

@@ -367,6 +367,16 @@ def overflown(pushes: Iterable[Push]) -> int:
     return max(answers, default=(0.0, 0))[1]
 
 
+def has_overflown(pushes: Iterable[Push]) -> bool:
+    """Whether the latest answer to any message of a step has sums that are not finite."""
+    latest = {
+        (one.shard, one.header.part): one.answer.sums
+        for one in pushes
+        if isinstance(one.answer, data_pb2.PushResponse)
+    }
+    return not all(map(_is_finite, latest.values()))
+
+
 def _is_finite(sums: data_pb2.StepSums) -> bool:
     terms = *sums.gradient, *sums.weights, *sums.directions, total_of_rows(sums.rows)
     return all(map(math.isfinite, terms))

@@ -131,7 +131,8 @@ class Encoder:
         ranged = finite and self.codec != GradientCodec()
         if ranged and self._surely_in_range(parameter, flat):
             return flat
-        if (finite or self.codec.error_feedback) and (bad := first_nonfinite(flat)) is not None:
+        kept = self.codec.error_feedback and not _fails_all_ranks(parameter)
+        if (finite or kept) and (bad := first_nonfinite(flat)) is not None:
             raise error(
                 "NONFINITE",
                 f"value {bad} of the gradient of {parameter.name} is NaN or infinite: no bucket "
@@ -191,6 +192,12 @@ class Encoder:
         else:
             data = encode(form, values, self.codec.fraction)
         return BlockPart(parameter, block, form, [memory(data)], data.nbytes, len(values))
+
+
+def _fails_all_ranks(parameter: Parameter) -> bool:
+    """Whether a NaN in its gradient ends up in a norm, for which all ranks leave the batch out."""
+    model = parameter.model
+    return model.consistency == "bsp" and (model.clip_norm > 0 or parameter.optimizer == "lamb")
 
 
 def _peak(values: NDArray[np.float32]) -> float:

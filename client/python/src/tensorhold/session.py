@@ -24,7 +24,7 @@ from tensorhold._rows import Keys, Values, checked_rows
 from tensorhold._session import SessionCore, nonce, operation_of, process_mark, this_process
 from tensorhold._steps import REFUSED_FOR_ALL, StepCore, StepRecord
 from tensorhold._tenure import Tenure
-from tensorhold._two_phase import is_two_phase, overflown
+from tensorhold._two_phase import has_overflown, is_two_phase, overflown
 from tensorhold._unwinding import notes_unwinding
 from tensorhold._waits import logger, training_status, waits
 from tensorhold.errors import (
@@ -296,11 +296,24 @@ class WorkerCore:
                 self.last_step -= 1
             if begun.number <= self.last_step:
                 self.encoder.made()
+            elif has_overflown(begun._pushes):
+                self._note_overflow(begun)
             elif begun._open or any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
             elif begun.taken:
                 self._withdrawn = begun.number
         self._begun = self.unfinished = None
+
+    def _note_overflow(self, step: StepCore) -> None:
+        """Of a step that is given up; logs it unless NONFINITE has told the program."""
+        former, self._overflown = self._overflown, (step.number, overflown(step._pushes))
+        self._withdrawn = step.number
+        if self._overflown != former:
+            logger.warning(
+                'step %d of model "%s" was given up, and its norm is NaN or infinite: other ranks '
+                "leave that batch out, so go on with the next one, and don't repeat it",
+                step.number, self.model.name,
+            )  # fmt: skip
 
     async def _is_made(self, number: int) -> bool:
         """Whether a step that has failed or was interrupted is made all the same.
@@ -345,7 +358,8 @@ class WorkerCore:
         begun = self._begun
         if begun is step:
             return
-        if self._is_past(step):  # shards drop it, and so must the residuals
+        if self._is_past(step):  # it is dropped, also from the residuals
+            step._is_void = not step._pushes
             step._encoder = Encoder()
             step._encoder.use(self.encoder.codec)
             return
@@ -486,7 +500,7 @@ class WorkerCore:
         step._require_intact()
         self._claim(step)
         if self._is_past(step):
-            await step.run()
+            await (step._pull_instead() if step._is_void else step.run())
             step.answered = True
             step._warn_of_dropped(replaced=True)
             return

@@ -5,6 +5,8 @@ import io.tensorhold.numerics.Codec;
 import io.tensorhold.numerics.DType;
 import io.tensorhold.numerics.Kernels;
 import io.tensorhold.numerics.kernel.TopK;
+import io.tensorhold.proto.v1.Consistency;
+import io.tensorhold.proto.v1.ModelSpec;
 import java.lang.foreign.MemorySegment;
 import java.lang.foreign.ValueLayout;
 import java.nio.ByteOrder;
@@ -244,7 +246,7 @@ final class GradientEncoder {
           "%s has the optimizer average, which would take what topk leaves out for weights of 0: use another codec"
               .formatted(parameter.name()));
     }
-    if (form.errorFeedback()) {
+    if (form.errorFeedback() && !failsAllRanks(parameter)) {
       int bad = Codec.F32.firstNonFinite(kernels, gradient, 0, (int) (gradient.byteSize() / 4));
       if (bad >= 0) {
         throw new TensorholdException(
@@ -253,6 +255,16 @@ final class GradientEncoder {
                 .formatted(bad, parameter.name()));
       }
     }
+  }
+
+  /**
+   * Whether shards take a NaN in its gradient into a norm, for which all ranks leave a step out.
+   */
+  private static boolean failsAllRanks(Parameter parameter) {
+    ModelSpec spec = parameter.model().model().getSpec();
+    return spec.getAllowNonfinite()
+        && spec.getConsistency() == Consistency.BSP
+        && (spec.getOptimizer().getClipNorm() > 0 || parameter.optimizerKind().equals("lamb"));
   }
 
   /** Refuses a view: gradients belong to the tensor behind it. */
@@ -275,6 +287,9 @@ final class GradientEncoder {
     }
     int n = parameter.elementsIn(block);
     long at = parameter.offset(block, Codec.F32);
+    if (failsAllRanks(parameter) && Codec.F32.firstNonFinite(kernels, gradient, at, n) >= 0) {
+      return encode(parameter, block, gradient); // it could not be taken out of the residual again
+    }
     MemorySegment residual = residual(parameter);
     kernels.add(residual, at, gradient, at, n);
     BlockPart part = encode(parameter, block, residual);

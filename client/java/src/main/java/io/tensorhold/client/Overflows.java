@@ -20,9 +20,13 @@ final class Overflows {
 
   /** What the sums were made of that the last attempt at a step was given up for; else 0. */
   long before(ModelHandle model, PushMessage.Step step) {
-    Overflow overflow =
-        last.computeIfPresent(
-            new Rank(model.id(), step.rank()), (_, one) -> one.step < step.step() ? null : one);
+    Overflow overflow = last.get(new Rank(model.id(), step.rank()));
     return overflow != null && overflow.step == step.step() ? overflow.madeOf : 0;
+  }
+
+  /** Forgets the attempts up to a step that is made; one that is only sent may be ahead of them. */
+  void made(ModelHandle model, PushMessage.Step step) {
+    last.computeIfPresent(
+        new Rank(model.id(), step.rank()), (_, one) -> one.step <= step.step() ? null : one);
   }
 }

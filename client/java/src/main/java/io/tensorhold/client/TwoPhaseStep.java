@@ -279,6 +279,7 @@ final class TwoPhaseStep {
         exchange(waiting.stream().filter(i -> i != first).toList(), null);
       }
     }
+    cluster.overflows().made(model, messages.getFirst().step);
     return PushResult.of(List.of(answers));
   }
 
@@ -435,7 +436,7 @@ final class TwoPhaseStep {
     if (!Double.isFinite(value)) {
       throw new TensorholdException(
           "NONFINITE",
-          "a norm of the step (%s) is NaN or infinite, so the step was not made: join again and send another gradient"
+          "a norm of the step (%s) is NaN or infinite, so the step was not made: join again before you close this worker, and send another gradient"
               .formatted(what));
     }
   }
