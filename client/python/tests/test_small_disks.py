@@ -16,6 +16,8 @@ from conftest import Server, until
 from failing import KINDS, FileFaults, library
 
 import tensorhold
+from tensorhold.v1 import types_pb2
+from tensorhold.versions import AsyncVersions
 
 pytestmark = pytest.mark.long
 
@@ -28,13 +30,14 @@ Start = Callable[..., Server]
 def start() -> Iterator[Start]:
     """Starts a server, with a disk of so many MiB at a folder of its data directory."""
 
-    def one(*flags: str, mebibytes: int = 0, folder: str = "") -> Server:
+    def one(*flags: str, mebibytes: int = 0, folder: str = "", inodes: int = 100_000) -> Server:
         server = Server("--memory.budget=64MiB", "--disk.reserve=48MiB", *flags)
         running.callback(server.stop)
         if mebibytes:
             disk = server.folder / "data" / folder
             disk.mkdir(parents=True)
-            mount = ["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m,mode=700", "none", str(disk)]
+            options = f"size={mebibytes}m,nr_inodes={inodes},mode=700"
+            mount = ["mount", "-t", "tmpfs", "-o", options, "none", str(disk)]
             if subprocess.run(mount, check=False).returncode:
                 pytest.skip("no disk can be mounted")
             running.callback(subprocess.run, ["umount", "-l", disk], check=True)
@@ -309,6 +312,76 @@ def test_flatten_needs_no_space_for_what_the_fork_has_written(start: Start, seal
         log = server.folder / "log"
         until(lambda: flatten_waits(server) or "all shards: flatten" in log.read_text())
         assert flatten_waits(server) == sealed
+
+
+async def fork_with_adam(versions: AsyncVersions) -> None:
+    """As Java's `forkLoading` may."""
+    request = await versions._fork_request(await versions.get("v"))
+    request.base.weights_only = True
+    request.spec.name, request.spec.optimizer.kind = "fork", "adam"
+    await versions._cluster.catalog("Catalog/CreateModel", request, types_pb2.Model)
+
+
+@pytest.mark.parametrize("grows_by", ["evicted rows", "optimizer state"])
+def test_flatten_counts_rows_as_the_fork_gets_them(start: Start, grows_by: str) -> None:
+    """A copy takes 96 MiB, of which the parent's table shows a third or nothing."""
+    server = start("--shards=1", "--disk.reserve=128MiB", mebibytes=2400)
+    evicts = grows_by == "evicted rows"
+    keys = np.arange(6144 if evicts else 2048)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        table = client.create_model("base", {"t": tensorhold.TableSpec(4096)}).table("t")
+        client.push_rows(table, keys, np.ones((len(keys), 4096), "f4"), "assign")
+        client.versions("base").seal("v")
+        if evicts:
+            client.versions("base").fork("v", "fork")
+            client.evict_rows(table, keys)
+        else:
+            client._loop.run(fork_with_adam(client.versions("base").core))
+        fill(server, 120)  # the database is rewritten
+    server.kill()
+    server.start()  # without the rows in its memory
+    with tensorhold.connect(server.address, deadline=120) as client:
+        leave(server, 120)
+        until(lambda: "disk is full" in server.run(("status",)).stdout)
+        client.delete_model("base", flatten=True)
+        log = server.folder / "log"
+        until(lambda: flatten_waits(server) or "all shards: flatten" in log.read_text())
+        server.run(("status", "--checksums"))  # flushes
+        assert (flatten_waits(server), free(server) > 100) == (True, True)
+
+
+def test_databases_take_no_space_of_a_disk_for_logs(start: Start) -> None:
+    """Neither a rewrite nor a copy."""
+    first = start("--shards=1", mebibytes=300, folder="raft")
+    with tensorhold.connect(first.address, deadline=120) as client:
+        push_mebibytes(client, 600, 300)
+    assert "the disk is full" not in (first.folder / "log").read_text()
+    start("--join", first.address)
+    second = start("--join", first.address, mebibytes=300, folder="raft")
+    first.command("status", "--wait")
+    until(lambda: second.stored_mebibytes() >= 300)
+
+
+def test_disk_without_inodes_is_full_and_serves_reads(start: Start) -> None:
+    server = start("--shards=1", mebibytes=1000, inodes=300)
+    with tensorhold.connect(server.address, deadline=10) as client:
+        client.create_model("m", noise(8))
+        client.create_model("read", noise(1))
+        others = server.folder / "data" / "of-another-program"
+        others.mkdir()
+        for number in range(os.statvfs(others).f_favail):
+            (others / str(number)).touch()
+        pushes = (client.push("m", noise(8, seed), "assign") for seed in range(100))
+        with pytest.raises(tensorhold.TensorholdError, match=r"DISK_FULL|takes new files"):
+            list(pushes)  # until the log needs a new file
+        assert (client.pull("read")["w"] == noise(1)["w"]).all()
+        assert "disk is full" in server.run(("status",)).stdout
+        assert "It may lack inodes" in (server.folder / "log").read_text()
+        shutil.rmtree(others)
+        until(lambda: server.run(("status",)).returncode == 0)
+    with tensorhold.connect(server.address, deadline=120) as client:
+        client.push("m", noise(8, 100), "assign")
+        assert (client.pull("m")["w"] == noise(8, 100)["w"]).all()
 
 
 def test_full_disk_keeps_no_entries_for_followers(start: Start) -> None:

@@ -31,6 +31,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.function.LongConsumer;
 import java.util.stream.IntStream;
+import org.jspecify.annotations.Nullable;
 
 /**
  * Copies to a fork the blocks and rows that it reads in a deleted version. The version is freed
@@ -231,10 +232,9 @@ final class FlattenTask implements CleanupTask {
 
   /** A block is copied unless the fork has written it before its own first version. */
   private long rest(ShardState shard, ParameterRecord heir) {
-    long parent = Objects.requireNonNull(heir.parent(due.version())).parameter();
-    ParameterRecord source = shard.parameter(parent);
+    ParameterRecord source = sourceOf(shard, heir);
     if (source == null || heir.isTable()) {
-      return source == null ? 0 : shard.rowBytes(parent);
+      return rowBytes(shard, heir);
     }
     StoredBlocks inherited = shard.stored(source, PAGE_BLOCKS);
     StoredBlocks own = shard.stored(heir, PAGE_BLOCKS);
@@ -251,12 +251,27 @@ final class FlattenTask implements CleanupTask {
     return bytes;
   }
 
+  private @Nullable ParameterRecord sourceOf(ShardState shard, ParameterRecord heir) {
+    return shard.parameter(Objects.requireNonNull(heir.parent(due.version())).parameter());
+  }
+
+  /**
+   * What a copy of a table takes at most. Its source may have evicted the version's rows since, and
+   * have less optimizer state in each.
+   */
+  private long rowBytes(ShardState shard, ParameterRecord heir) {
+    ParameterRecord source = sourceOf(shard, heir);
+    return source == null
+        ? 0
+        : Math.ceilDiv(shard.rowBytesWithKept(source.id()), source.rowBytes()) * heir.rowBytes();
+  }
+
   /** An estimate of what an entry copies at most. */
   private long mostBytes(ShardState shard) {
     long bytes = 0;
     for (ParameterRecord heir : heirs) {
       if (heir.isTable()) {
-        bytes += shard.rowBytes(Objects.requireNonNull(heir.parent(due.version())).parameter());
+        bytes += rowBytes(shard, heir);
       } else if (heir.blocks() > 0) {
         bytes += heir.blocks() * heir.blockBytes(0);
       }

@@ -49,7 +49,7 @@ public final class FullDisk {
   /**
    * The disk of a server, which the survey reports to others.
    *
-   * @param available free bytes beyond the reserve; negative within it
+   * @param available free bytes of the databases' disk beyond the reserve; negative within it
    */
   public FullDisk(ClusterNode node, ClusterSurvey survey, LongSupplier available, long reserve) {
     this.available = available;

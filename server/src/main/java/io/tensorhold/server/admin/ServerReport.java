@@ -4,6 +4,7 @@ import io.tensorhold.proto.v1.ReplicaStatus;
 import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.DataFiles.GroupLog;
+import io.tensorhold.server.base.FreeSpace;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.base.RefusedModel;
@@ -28,6 +29,7 @@ import java.util.stream.Stream;
 public final class ServerReport {
   private final ClusterNode node;
   private final DataFiles files;
+  private final FreeSpace free;
   private final long memoryBudget;
   private final TrafficCounters traffic;
   private final BooleanSupplier diskFull;
@@ -44,6 +46,7 @@ public final class ServerReport {
   public ServerReport(
       ClusterNode node,
       DataFiles files,
+      FreeSpace free,
       long memoryBudget,
       TrafficCounters traffic,
       BooleanSupplier diskFull,
@@ -51,6 +54,7 @@ public final class ServerReport {
       Supplier<String> exposed) {
     this.node = node;
     this.files = files;
+    this.free = free;
     this.memoryBudget = memoryBudget;
     this.traffic = traffic;
     this.diskFull = diskFull;
@@ -71,7 +75,7 @@ public final class ServerReport {
             .setUptimeSeconds((System.nanoTime() - started) / 1_000_000_000L)
             .setResidentBytes(residentBytes())
             .setMemoryTierBudget(memoryBudget)
-            .setDiskFreeBytes(files.freeBytes())
+            .setDiskFreeBytes(free.least())
             .setLogBytes(logBytes())
             .setRocksdbBytes(node.storedBytes())
             .setDiskFull(diskFull.getAsBoolean())

@@ -14,10 +14,12 @@ import io.tensorhold.server.admin.ServerReport;
 import io.tensorhold.server.admin.StatusPages;
 import io.tensorhold.server.admin.TrafficCounters;
 import io.tensorhold.server.base.ByteSize;
+import io.tensorhold.server.base.FreeSpace;
 import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.raft.ClusterNode;
+import io.tensorhold.server.raft.DiskRoom;
 import io.tensorhold.server.raft.Leadership;
 import io.tensorhold.server.raft.RaftSettings;
 import io.tensorhold.server.raft.log.FsyncPolicy;
@@ -45,7 +47,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
-import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -109,7 +110,8 @@ public final class TensorholdServer implements AutoCloseable {
     parts.add(data);
     boolean started = false;
     try {
-      if (data.files().freeBytes() < reserve.bytes()) {
+      FreeSpace free = new FreeSpace(data.files());
+      if (free.least() < reserve.bytes()) {
         data.deleteSpares();
       }
       boolean chosen = !config.memory().budget().equals(ServerConfig.DEFAULTS.memory().budget());
@@ -143,8 +145,12 @@ public final class TensorholdServer implements AutoCloseable {
       TrafficCounters traffic = new TrafficCounters();
       PeerCalls calls = new PeerCalls(secret, tls, traffic);
       ReplicaClient others = new ReplicaClient(clusterId, far, calls);
-      LongSupplier free = data.files()::freeBytes;
-      LongSupplier available = () -> free.getAsLong() - reserve.bytes();
+      long toOpenLog = Math.min(reserve.bytes() / 4, Limits.REOPEN_LOG_BYTES);
+      DiskRoom room =
+          new DiskRoom(
+              () -> free.least() < toOpenLog || !free.takesFiles(),
+              () -> free.ofLogs() - reserve.bytes(),
+              () -> free.ofDatabases() - reserve.bytes());
       final ClusterNode node =
           add(
               new ClusterNode(
@@ -158,15 +164,14 @@ public final class TensorholdServer implements AutoCloseable {
                   rocks,
                   settings,
                   others,
-                  () -> free.getAsLong() < Math.min(reserve.bytes() / 4, Limits.REOPEN_LOG_BYTES),
-                  available,
+                  room,
                   tls));
       DiskSpaceMonitor disk =
           new DiskSpaceMonitor(
               () ->
-                  free.getAsLong()
-                      - node.unwrittenBytes()
-                      - Math.max(0, node.spaceForRewrite() - reserve.bytes()),
+                  free.leastAfter(
+                      node.unwrittenBytes()
+                          + Math.max(0, node.spaceForRewrite() - reserve.bytes())),
               node::checkpointBytes,
               reserve.bytes());
       secret.follow(node.catalog().state());
@@ -209,7 +214,7 @@ public final class TensorholdServer implements AutoCloseable {
               data.files().access());
       ServerReport report =
           new ServerReport(
-              node, data.files(), budget, traffic, disk, writePath::waitedMillis, exposure);
+              node, data.files(), free, budget, traffic, disk, writePath::waitedMillis, exposure);
       var _ =
           add(AuditFile.open(ApiServer.AUDIT_LOG + me.getId(), data.files(), config.log().audit()));
       Readiness ready = add(new Readiness(node, () -> mapOf(far), disk));
@@ -224,7 +229,7 @@ public final class TensorholdServer implements AutoCloseable {
                                 .formatted(Membership.known(message))));
       }
       ClusterSurvey survey = new ClusterSurvey(node, others::survey, secret, disk);
-      FullDisk fullDisk = new FullDisk(node, survey, available, reserve.bytes());
+      FullDisk fullDisk = new FullDisk(node, survey, room.forDatabases(), reserve.bytes());
       if (config.training().evictInterval() > 0) {
         add(
             new RowEvictor(
@@ -278,7 +283,9 @@ public final class TensorholdServer implements AutoCloseable {
                     server.localPull()::pull,
                     new HttpListener.Disk(
                         data.files().uploads(),
-                        () -> available.getAsLong() - node.promisedBytes())));
+                        () ->
+                            Math.min(free.ofDirectory(), free.ofDatabases() - node.promisedBytes())
+                                - reserve.bytes())));
         log.info(
             "the web console is at {}://{}/",
             own.certificate() == null ? "http" : "https",

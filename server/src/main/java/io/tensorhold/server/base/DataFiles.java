@@ -20,6 +20,7 @@ import java.util.stream.Stream;
  * audit.log            changes and refusals under access control; audit.log.1 and so on are older
  * tensorhold.tmp/      native libraries; emptied at each start, hence a name that users' folders lack
  * tensorhold.uploads/  files that came over HTTP, until their commit; the same
+ * tensorhold.probe     for a moment, also in shards/ and raft/: whether the disk takes new files
  * catalog/             this server's replica of the catalog: see {@link Replica}
  * shards/NNN/          its replica of a shard
  * raft/UUID/           the log of a Raft group: see {@link GroupLog}
@@ -55,6 +56,7 @@ public record DataFiles(Path directory) {
             audit().resolveSibling("audit.log.excess"),
             nativeLibraries(),
             uploads(),
+            probe(directory),
             catalog().directory(),
             shards(),
             logs())
@@ -131,15 +133,9 @@ public record DataFiles(Path directory) {
     return logs().resolve("removed");
   }
 
-  /** Bytes that are free on the fullest disk: databases and logs may be mounted by themselves. */
-  public long freeBytes() {
-    long free = directory().toFile().getUsableSpace();
-    for (Path part : List.of(shards(), logs())) {
-      if (Files.isDirectory(part)) {
-        free = Math.min(free, part.toFile().getUsableSpace());
-      }
-    }
-    return free;
+  /** Made in the data directory, {@link #shards} or {@link #logs} by {@link FreeSpace}. */
+  static Path probe(Path folder) {
+    return folder.resolve("tensorhold.probe");
   }
 
   /** The log of a group, by its UUID. */

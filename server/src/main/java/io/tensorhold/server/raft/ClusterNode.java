@@ -34,9 +34,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
-import java.util.function.BooleanSupplier;
 import java.util.function.IntConsumer;
-import java.util.function.LongSupplier;
 import java.util.function.Predicate;
 import java.util.function.ToLongFunction;
 import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
@@ -89,9 +87,6 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
    * @param memoryBudget bytes for the blocks and rows of all shards together
    * @param catalogMemory bytes of the heap that the catalog may take while this server leads it
    * @param peers provide replicas that the log can't bring up to date
-   * @param diskFull whether the disk has no space for the log; a replica whose log has failed waits
-   *     for its end. It has to end before writes are accepted again: deletions free space
-   * @param diskSpace bytes that replicas may take: what is free beyond the reserve
    * @param tls identity of this server to the others; null for no TLS
    */
   public ClusterNode(
@@ -105,8 +100,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       RocksDbResources rocks,
       RaftSettings settings,
       PeerReplicas peers,
-      BooleanSupplier diskFull,
-      LongSupplier diskSpace,
+      DiskRoom disk,
       @Nullable TlsIdentity tls)
       throws IOException {
     this.clusterId = clusterId;
@@ -132,7 +126,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
         new SnapshotFetcher(
             peers,
             catalog::addressOf,
-            () -> diskSpace.getAsLong() - promisedBytes(),
+            () -> disk.forDatabases().getAsLong() - promisedBytes(),
             SnapshotFetcher.STALL_TIMEOUT);
     this.logs = new GroupLogs(files);
     this.left = new LeftReplicas(logs);
@@ -144,7 +138,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             () ->
                 new CatalogStateMachine(
                     files.catalog(), catalog.state(), fetcher, catalog::onChange),
-            diskFull);
+            disk.exhausted());
     this.memory =
         new MemoryBudget(memoryBudget - memoryBudget / HELD_SHARE, shardCount, this::memoryUsage);
     LogHeap heap = new LogHeap(heapBytes, memory::shards);
@@ -153,10 +147,10 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
             rocks,
             memory,
             heap,
-            new FlushPolicy(settings.flushLogBytes(), settings.keepLogBytes(), diskSpace),
+            new FlushPolicy(settings.flushLogBytes(), settings.keepLogBytes(), disk.forLogs()),
             flusher,
             flushDurations,
-            new MergeScheduler(merger, MergeScheduler.SLOWDOWN, diskSpace),
+            new MergeScheduler(merger, MergeScheduler.SLOWDOWN, disk.forDatabases()),
             background,
             sweeper,
             fetcher,
@@ -180,7 +174,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
                       damage -> hasPeers(shard, group))));
       shardsByGroup.put(group, shards.getLast());
     }
-    this.repair = new ReplicaRepair(raft, logs, shards, fetcher, catalog, diskFull);
+    this.repair = new ReplicaRepair(raft, logs, shards, fetcher, catalog, disk.exhausted());
     this.checker =
         new ConsistencyChecker(me.getId(), shards, peers, catalog, settings.compareInterval());
     this.replicas =

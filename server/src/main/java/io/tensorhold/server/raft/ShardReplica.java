@@ -205,7 +205,7 @@ final class ShardReplica implements ShardLog {
   private Refusal logFailed() {
     return new Refusal(
         Reason.UNAVAILABLE,
-        "the log of shard %d could not be written, and is opened again once the disk has space: %d MiB will do"
+        "the log of shard %d could not be written, and is opened again once the disk has space: %d MiB will do, if it takes new files"
             .formatted(shard, Limits.REOPEN_LOG_BYTES >> 20));
   }
 

@@ -386,6 +386,16 @@ public final class ShardState implements ShardLock, AutoCloseable {
     return Math.max(inMemory, store.liveRows().bytes(table));
   }
 
+  /** The same with the rows that are kept for versions: no version has more. */
+  public long rowBytesWithKept(long table) {
+    long inMemory;
+    synchronized (this) {
+      requireOpen();
+      inMemory = rows.bytesWithKept(table);
+    }
+    return Math.max(inMemory, store.liveRows().bytesWithKept(table));
+  }
+
   /** A parameter; null before its first push and after it was dropped. */
   public synchronized @Nullable ParameterRecord parameter(long id) {
     requireOpen();

@@ -76,6 +76,9 @@ public final class Compactions {
               deleted.compact(rocks);
             }
             FlushMerge.run(rocks, damaged, most);
+            if (damaged.isEmpty() && usable > SmallFiles.MOST_BYTES) {
+              SmallFiles.join(rocks);
+            }
             return null;
           });
     } catch (RocksDBException | Refusal | StoreException e) {

@@ -54,8 +54,17 @@ public final class LiveRows {
 
   /** Size of a table's rows in the table files, as RocksDB estimates it. */
   public long bytes(long table) {
-    try (Slice from = new Slice(StoreKeys.firstRow(table));
-        Slice to = new Slice(StoreKeys.rowsEnd(table))) {
+    return bytes(StoreKeys.firstRow(table), StoreKeys.rowsEnd(table));
+  }
+
+  /** The same with the rows that are kept for its versions. */
+  public long bytesWithKept(long table) {
+    return bytes(table) + bytes(StoreKeys.firstKeptRow(table), StoreKeys.keptRowsEnd(table));
+  }
+
+  private long bytes(byte[] first, byte[] end) {
+    try (Slice from = new Slice(first);
+        Slice to = new Slice(end)) {
       List<Range> rows = List.of(new Range(from, to));
       return database.read(
           rocks -> rocks.getApproximateSizes(rows, SizeApproximationFlag.INCLUDE_FILES)[0]);

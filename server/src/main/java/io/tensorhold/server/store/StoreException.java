@@ -1,5 +1,6 @@
 package io.tensorhold.server.store;
 
+import io.tensorhold.server.base.FreeSpace;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 import org.rocksdb.RocksDBException;
@@ -14,8 +15,6 @@ public final class StoreException extends RuntimeException {
       Pattern.compile("Too many open files|No file descriptors|allocate memory|Out of memory");
 
   /** ENOSPC and EDQUOT. */
-  private static final Pattern NO_SPACE = Pattern.compile("No space left|[Qq]uota exceeded");
-
   private static final Pattern READING =
       Pattern.compile("While pread |for random read|While reading file sequentially");
 
@@ -79,7 +78,7 @@ public final class StoreException extends RuntimeException {
 
   /** Whether a message is of a full disk. */
   public static boolean saysNoSpace(String message) {
-    return NO_SPACE.matcher(message).find();
+    return FreeSpace.isLacking(message);
   }
 
   /** Whether the files are damaged. */

@@ -110,8 +110,7 @@ final class LocalNodes implements PeerReplicas, AutoCloseable {
             rocks,
             SETTINGS,
             this,
-            () -> full.contains(id),
-            () -> Long.MAX_VALUE,
+            new DiskRoom(() -> full.contains(id), () -> Long.MAX_VALUE, () -> Long.MAX_VALUE),
             null);
     running.put(id, node);
     node.start();

@@ -63,8 +63,7 @@ public final class SingleServerNode implements AutoCloseable {
             rocks,
             settings,
             new NoPeers(),
-            diskFull::get,
-            () -> Long.MAX_VALUE,
+            new DiskRoom(diskFull::get, () -> Long.MAX_VALUE, () -> Long.MAX_VALUE),
             null);
     node.start();
     node.createCluster(1, secret(reversible));

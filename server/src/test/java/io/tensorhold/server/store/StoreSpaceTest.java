@@ -40,6 +40,21 @@ class StoreSpaceTest extends StoreFixture {
     }
   }
 
+  @Test
+  void filesOfManySmallModelsAreJoined() throws RocksDBException {
+    int models = 3 * SmallFiles.RUN;
+    for (int model = 1; model <= models; model++) {
+      flush(model, 0, model);
+      store.compactions().mergeFlushes();
+    }
+    assertThat(store.files().size() - filesOfFlushes().size()).isLessThan(SmallFiles.RUN);
+    store.free(ids(2));
+    assertThat(store.blocks().live(2, 0, BLOCKS, 1)).isEmpty();
+    for (int model = 3; model <= models; model++) {
+      assertThat(value(model, BLOCKS - 1)).isEqualTo(model);
+    }
+  }
+
   /** Waiting for a compaction, which reads them, would slow down the next load. */
   @Test
   void filesOfADeletedModelGoAtOnce() {

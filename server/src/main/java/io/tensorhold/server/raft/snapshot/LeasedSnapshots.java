@@ -9,7 +9,9 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.LinkedHashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -40,12 +42,17 @@ public final class LeasedSnapshots {
   private static final class Held {
     final Path directory;
     final TermIndex at;
+
+    /** By name, in order. */
+    final Map<String, ReplicaSnapshot.File> files;
+
     volatile long renewed;
 
     /** The files that were not read to their end since it was opened last. */
     final Set<String> unread = ConcurrentHashMap.newKeySet();
 
-    Held(Path directory, TermIndex at, long now) {
+    Held(Path directory, TermIndex at, Map<String, ReplicaSnapshot.File> files, long now) {
+      this.files = files;
       this.directory = directory;
       this.at = at;
       this.renewed = now;
@@ -152,27 +159,29 @@ public final class LeasedSnapshots {
         return renew(held);
       }
     }
+    Map<String, ReplicaSnapshot.File> listed = list(fresh);
     Path directory = files.transfer(at.getIndex());
     FileUtil.delete(directory);
     Files.move(fresh, directory);
-    Held made = new Held(directory, at, nanoTime.getAsLong());
+    Held made = new Held(directory, at, listed, nanoTime.getAsLong());
     snapshots.add(made);
     return renew(made);
   }
 
-  private ReplicaSnapshot renew(Held held) throws IOException {
+  private ReplicaSnapshot renew(Held held) {
     held.renewed = nanoTime.getAsLong();
-    ReplicaSnapshot snapshot = describe(held);
-    snapshot.files().forEach(file -> held.unread.add(file.name()));
-    return snapshot;
+    held.unread.addAll(held.files.keySet());
+    return new ReplicaSnapshot(
+        held.id(), held.at.getTerm(), held.at.getIndex(), List.copyOf(held.files.values()));
   }
 
-  private static ReplicaSnapshot describe(Held held) throws IOException {
-    List<ReplicaSnapshot.File> files = new ArrayList<>();
-    for (Path file : FileUtil.list(held.directory)) {
-      files.add(new ReplicaSnapshot.File(String.valueOf(file.getFileName()), Files.size(file)));
+  private static Map<String, ReplicaSnapshot.File> list(Path directory) throws IOException {
+    Map<String, ReplicaSnapshot.File> files = new LinkedHashMap<>();
+    for (Path file : FileUtil.list(directory)) {
+      String name = String.valueOf(file.getFileName());
+      files.put(name, new ReplicaSnapshot.File(name, Files.size(file)));
     }
-    return new ReplicaSnapshot(held.id(), held.at.getTerm(), held.at.getIndex(), files);
+    return files;
   }
 
   /**
@@ -192,12 +201,11 @@ public final class LeasedSnapshots {
   private SnapshotFileReader reader(String id, String name, long offset) throws IOException {
     for (Held held : snapshots) {
       if (held.id().equals(id)) {
-        for (ReplicaSnapshot.File file : describe(held).files()) {
-          if (file.name().equals(name) && offset >= 0 && offset <= file.bytes()) {
-            return new SnapshotFileReader(
-                    held.directory.resolve(name), offset, () -> held.renewed = nanoTime.getAsLong())
-                .atEnd(() -> held.unread.remove(name));
-          }
+        ReplicaSnapshot.File file = held.files.get(name);
+        if (file != null && offset >= 0 && offset <= file.bytes()) {
+          return new SnapshotFileReader(
+                  held.directory.resolve(name), offset, () -> held.renewed = nanoTime.getAsLong())
+              .atEnd(() -> held.unread.remove(name));
         }
         throw new Refusal(
             Reason.REQUEST_INVALID, "snapshot %s has no byte %d of %s".formatted(id, offset, name));

@@ -372,6 +372,11 @@ final class RowCachePool {
     return cache == null ? 0 : cache.bytes();
   }
 
+  /** The same with the rows that are kept for its versions. */
+  long bytesWithKept(long table) {
+    return bytes(table) + versions.bytes(table);
+  }
+
   long unflushedBytes() {
     return versions.bytes() + total.dirtyBytes + total.flushingBytes;
   }

@@ -379,6 +379,11 @@ public final class ShardRows {
     return caches.bytes(table);
   }
 
+  /** The same with the rows that are kept for its versions. */
+  public long bytesWithKept(long table) {
+    return caches.bytesWithKept(table);
+  }
+
   public long unflushedBytes() {
     return caches.unflushedBytes();
   }

@@ -19,6 +19,7 @@ import java.util.NavigableSet;
 import java.util.TreeMap;
 import java.util.function.BooleanSupplier;
 import java.util.function.LongSupplier;
+import java.util.stream.Stream;
 
 /**
  * Rows of sealed versions, by copy-on-write. Runs under the shard's lock.
@@ -369,6 +370,16 @@ final class VersionedRows {
 
   long bytes() {
     return total.bytes;
+  }
+
+  /** Memory of one table's kept rows. */
+  long bytes(long table) {
+    Layer first = new Layer(table, Long.MIN_VALUE);
+    Layer last = new Layer(table, Long.MAX_VALUE);
+    return Stream.of(kept, flushing)
+        .flatMap(layers -> layers.subMap(first, true, last, true).values().stream())
+        .mapToLong(RowCache::bytes)
+        .sum();
   }
 
   void drop(long first, long last) {
