@@ -198,3 +198,14 @@ def test_gradients_that_need_a_step_change_no_other_tensor(client, name):
     with pytest.raises(InvalidError, match="counts the steps of workers"):
         client.push(name, {"a": np.ones(8192, "f4"), "b": [1]}, "gradient")
     assert not client.pull(name)["a"].any()
+
+
+def test_a_table_whose_optimizer_lacks_an_option_gets_an_empty_entry(client, name):
+    parameters = {"w": (1,), "t": tensorhold.TableSpec(4, optimizer=tensorhold.Optimizer("ftrl"))}
+    client.create_model(name, parameters, optimizer="sgd")
+    with pytest.raises(tensorhold.InvalidError, match="give it an empty entry"):
+        client.set_optimizer(name, {"": {"lr": 0.5}})
+    client.set_optimizer(name, {"": {"lr": 0.5}, "t": {}})
+    with client.join(name, 0) as worker:
+        worker.step({"w": np.ones(1, np.float32)})
+    assert client.pull(name, ["w"])["w"] == -0.5

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from conftest import until
 from test_training import backward, data, difference, network, together
 
 import tensorhold
@@ -149,10 +150,17 @@ def test_a_worker_goes_on_when_its_join_was_interrupted(client, name):
     assert (client.pull(name)["w"] == -11).all()
 
 
-def test_an_interrupted_worker_does_not_take_its_rank_back(client, name):
+@pytest.mark.parametrize("races", [False, True])
+def test_an_interrupted_worker_does_not_take_its_rank_back(client, name, monkeypatch, races):
+    async def answered_before_the_successor_came() -> None:
+        pass
+
     client.create_model(name, {"w": (1000,)}, optimizer=SGD, consistency="bsp", workers=1)
     first = client.join(name, 0, 1)
     first.send(first.begin(first.plan([[first.model["w"]]])), 0, gradient(1))  # never finished
+    until(lambda: first.core._begun.taken)
+    if races:
+        monkeypatch.setattr(first.core._tenure, "_ask", answered_before_the_successor_came)
     with client.join(name, 0, 1) as second:
         with pytest.raises(tensorhold.SessionExpiredError):
             first.step(gradient(1))

@@ -91,6 +91,7 @@ class Tenure:
         self._require_open()
         if not self._rejoining:
             request.rank, request.nonce = self.joined.rank, nonce()
+            request.replaces = self.joined.session  # a successor may have joined since `_ask`
             self._rejoining = True
         try:
             joined = await self._cluster.catalog(

@@ -208,7 +208,7 @@ class Client(Closing):
             workers: ranks; 0: as many as join (not bsp).
             staleness: ssp: steps that a worker may be ahead of the slowest.
             on_straggler: wait, proceed or fail, after straggler_timeout seconds (0: 30); bsp and
-                ssp. Empty: wait.
+                ssp, which always waits for a slow rank that has a worker. Empty: wait.
             staleness_aware_rate: asp and ssp: the learning rate falls with a gradient's staleness.
             delay_compensation: asp and ssp: the lambda that makes up for a gradient's staleness; 0:
                 none. Both count from what was pulled last through the worker's `model`.

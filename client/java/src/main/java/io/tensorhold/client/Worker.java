@@ -28,7 +28,8 @@ import org.slf4j.LoggerFactory;
  *
  * <p>The shards count steps together with the weights. A worker that was killed joins again, reads
  * {@link #lastStep}, and sends the next step; shards that have applied it already recognize it. So
- * no step is lost or applied twice, whatever the worker computes the second time.
+ * no step is lost or applied twice, whatever the worker computes the second time. Only an SSP step
+ * that was refused with STALE is left out, if a later one is sent before it is repeated.
  *
  * <p>A heartbeat in the background keeps the session alive. If the process was stopped for longer
  * than its lease, or another one took the rank, the session ends and pushes fail with

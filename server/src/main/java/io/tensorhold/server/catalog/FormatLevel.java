@@ -61,8 +61,11 @@ public final class FormatLevel {
   /** No leader logs its wall clock, so the time by which rows age may fall behind that. */
   public static final int LEADER_TIME = 9;
 
+  /** All servers refuse a join that is to replace a session which has a successor. */
+  public static final int REJOINS = 10;
+
   /** The highest that this release knows. */
-  public static final int LATEST = LEADER_TIME;
+  public static final int LATEST = REJOINS;
 
   private FormatLevel() {}
 

@@ -251,7 +251,12 @@ public final class ModelHyper {
     try {
       all.putAll(rule.with(all).optimizer().hyper()); // −0 becomes 0
     } catch (IllegalArgumentException e) {
-      throw refusal("%s: %s".formatted(name(i), e.getMessage()))
+      String advice =
+          spec.getParameters(i).hasOptimizer()
+                  && String.valueOf(e.getMessage()).startsWith("unknown")
+              ? "; if what all others get is not meant for it, give it an empty entry"
+              : "";
+      throw refusal("%s: %s%s".formatted(name(i), e.getMessage(), advice))
           .with("parameter", spec.getParameters(i).getName());
     }
     all.entrySet().removeAll(rule.optimizer().hyper().entrySet());

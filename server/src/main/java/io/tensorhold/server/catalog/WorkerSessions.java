@@ -264,7 +264,7 @@ final class WorkerSessions {
           .with("expected", workers);
     }
     WorkerSession holder = ranks.get(rank);
-    if (holder != null && request.getKeepHolder()) {
+    if (holder != null && (request.getKeepHolder() || isSuccessor(holder, request))) {
       throw new Refusal(
               Reason.RANK_TAKEN,
               "rank %d of model %s is held by %s (session %s)"
@@ -276,6 +276,13 @@ final class WorkerSessions {
           .with("value", rank)
           .with("session", Long.toUnsignedString(holder.getSession()));
     }
+  }
+
+  /**
+   * Whether the rank has gone to another worker since the one that joins again last heard of it.
+   */
+  private static boolean isSuccessor(WorkerSession holder, JoinModelRequest request) {
+    return request.getReplaces() != 0 && request.getReplaces() != holder.getSession();
   }
 
   /** Ends a session. */

@@ -10,6 +10,7 @@ import io.tensorhold.server.base.Limits;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.catalog.CatalogState;
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.GoneRank;
 import io.tensorhold.server.catalog.RankRounds;
 import io.tensorhold.server.catalog.StoredModel;
@@ -343,6 +344,9 @@ public final class Workers implements Roster {
   private CompletableFuture<JoinModelResponse> append(
       JoinModelRequest request, int connection, String identity) {
     CatalogCommand.Builder command = CatalogCommand.newBuilder().setJoinModel(request);
+    if (catalog.state().formatLevel() < FormatLevel.REJOINS) {
+      command.getJoinModelBuilder().clearReplaces();
+    }
     return catalog
         .append(
             command
