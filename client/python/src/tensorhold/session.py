@@ -294,10 +294,10 @@ class WorkerCore:
             self.encoder._count(begun._applied_blocks())
             if repeats and begun.number == self.last_step:
                 self.last_step -= 1
+            if begun.number > self.last_step and has_overflown(begun._pushes):
+                self._note_overflow(begun)
             if begun.number <= self.last_step:
                 self.encoder.made()
-            elif has_overflown(begun._pushes):
-                self._note_overflow(begun)
             elif begun._open or any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
             elif begun.taken:
@@ -307,7 +307,6 @@ class WorkerCore:
     def _note_overflow(self, step: StepCore) -> None:
         """Of a step that is given up; logs it unless NONFINITE has told the program."""
         former, self._overflown = self._overflown, (step.number, overflown(step._pushes))
-        self._withdrawn = step.number
         if self._overflown != former:
             logger.warning(
                 'step %d of model "%s" was given up, and its norm is NaN or infinite: other ranks '
