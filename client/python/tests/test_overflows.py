@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import numpy as np
 import pytest
@@ -27,7 +27,10 @@ def ones(but: float = 1) -> dict[str, np.ndarray]:
 def step_both(ranks, first: float) -> list[BaseException | None]:
     with ThreadPoolExecutor(2) as pool:
         steps = [pool.submit(ranks[0].step, ones(first)), pool.submit(ranks[1].step, ones())]
-        return [one.exception(60) for one in steps]
+        if wait(steps, 60).not_done:  # one rank alone was refused; the pool would wait for ever
+            for rank in ranks:
+                rank.abandon()
+        return [one.exception() for one in steps]
 
 
 @pytest.mark.parametrize("bad", [np.nan, -np.inf])
