@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-import warnings
-from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,6 +23,7 @@ from tensorhold._push_check import check_rows, require_computable, require_optim
 from tensorhold._rows import RowMessage, RowPush, row_messages, step_grid
 from tensorhold._session import SessionCore
 from tensorhold._step_arrays import by_own_names, codec_of_all, receivers_of
+from tensorhold._step_notices import StepNotices
 from tensorhold._tensors import pull_tensors
 from tensorhold._two_phase import (
     PartsAgain,
@@ -33,7 +32,7 @@ from tensorhold._two_phase import (
     own_factors,
     relies_on_leaders,
 )
-from tensorhold._waits import StepWaits, logger
+from tensorhold._waits import StepWaits
 from tensorhold.codecs import Codec
 from tensorhold.errors import TensorholdError, error
 from tensorhold.gradients import Encoder, GradientCodec, StepPlan
@@ -122,10 +121,7 @@ class StepCore:
         }
         """The buckets that are not encoded yet, with the gradients given for them so far."""
         self._filled: dict[int, list[Message]] = {}
-        self._given: set[str] = set()
-        """Names under which it was given gradients, with whichever bucket."""
-        self._encoded: Counter[int] = Counter()
-        """By id of a parameter whose gradient it sends, the number that it was given."""
+        self._notices = StepNotices(model, number)
         self._rows: list[RowMessage] = []
         self._texts: dict[str, Any] = {}
         """By table, keys of its rows whose texts the store may lack."""
@@ -142,7 +138,6 @@ class StepCore:
         """What shards had applied of it when it was withdrawn, also of unanswered messages."""
         self._given_up = False
         """Whether it was broken off with gradients. The residuals of those are gone."""
-        self._told_partial = False
         self._to_repeat = False
         """Whether it was refused for a damaged block; the program mends that, and repeats it."""
         self._used = False
@@ -261,7 +256,7 @@ class StepCore:
         """The gradients of a bucket that are there, flat; raises InvalidError for a bad one."""
         self._use()
         named = by_own_names(self._model, gradients)
-        self._given.update(name for name, gradient in named.items() if gradient is not None)
+        self._notices.given.update(name for name, one in named.items() if one is not None)
         flat = {}
         for parameter in self._plan.buckets[bucket]:
             if (gradient := named.get(parameter.name)) is not None:
@@ -337,8 +332,8 @@ class StepCore:
             kept = self._unsent.get(self._plan._bucket_of[parameter])
             if kept is not None:
                 kept.setdefault(parameter, gradient)
-            if kept is not None or parameter in self._encoded:
-                self._encoded[parameter] += 1
+            if kept is not None or parameter in self._notices.encoded:
+                self._notices.encoded[parameter] += 1
 
     async def _computed(self, buckets: Iterable[int], quick: int, work: Callable[[], T]) -> T:
         """The result of work on the gradients of buckets.
@@ -534,53 +529,12 @@ class StepCore:
             f"step {self.number} was given up: begin it anew, or retry it if it got no answer",
         )
 
-    def _warn_of_dropped(self, replaced: bool) -> None:
-        """Warns once of gradients that do not count, although all shards have acknowledged.
-
-        Args:
-            replaced: whether the worker had made a step of this number before.
-        """
-        model, given, encoded = self._model, self._given, self._encoded
-        self._given, self._encoded = set(), Counter()
-        unsent = sorted(one for one in given if one not in model or model[one].id not in encoded)
-        repeated = sorted(model.by_id(one).name for one, count in encoded.items() if count > 1)
-        if replaced and (given or encoded):
-            what = "was replaced by another step, whose gradients count: finish it before the next"
-        elif unsent:
-            names = ", ".join(unsent)
-            what = f"had gradients of {names} in no unsent bucket of theirs: they are dropped"
-        elif repeated:
-            what = f"had several gradients of {', '.join(repeated)}: only the first counts"
-        else:
-            return
-        warnings.warn(f'a step of model "{model.name}" {what}', stacklevel=1)
-
     def _warn_of_missed(self) -> None:
-        """Names the tensors in messages to shards that had made the step without some of them."""
-        missed = {
-            (push.shard, push.header.part)
-            for push in self._pushes
-            if isinstance(push.answer, data_pb2.PushResponse) and push.answer.missed
-        }
-        if missed:
-            messages = (one for bucket in self._buckets for one in bucket)
-            blocks = (one.blocks for one in messages if (one.shard, one.part) in missed)
-            names = sorted({part.parameter.name for parts in blocks for part in parts})
-            logger.warning(
-                'tensors of model "%s" miss step %d: shards had made it without them, in an '
-                "earlier attempt or job. They are among %s",
-                self._model.name, self.number, ", ".join(names[:10]) + ", …" * (len(names) > 10),
-            )  # fmt: skip
+        self._notices.missed(self._pushes, (one for bucket in self._buckets for one in bucket))
 
     def _log_if_partial(self, fate: str) -> None:
-        """Tells once that the servers may have applied some of its messages."""
-        if self.taken and not self._told_partial:
-            self._told_partial = True
-            logger.warning(
-                'step %d of model "%s" was %s, and parts of it may be applied. The next '
-                "step only adds what is missing: give it the same batch",
-                self.number, self._model.name, fate,
-            )  # fmt: skip
+        if self.taken:
+            self._notices.partial(fate)
 
     def record(self) -> StepRecord:
         """Its duration and traffic so far."""

@@ -308,11 +308,7 @@ class WorkerCore:
         """Of a step that is given up; logs it unless NONFINITE has told the program."""
         former, self._overflown = self._overflown, (step.number, overflown(step._pushes))
         if self._overflown != former:
-            logger.warning(
-                'step %d of model "%s" was given up, and its norm is NaN or infinite: other ranks '
-                "leave that batch out, so go on with the next one, and don't repeat it",
-                step.number, self.model.name,
-            )  # fmt: skip
+            step._notices.overflown()
 
     async def _is_made(self, number: int) -> bool:
         """Whether a step that has failed or was interrupted is made all the same.
@@ -501,7 +497,7 @@ class WorkerCore:
         if self._is_past(step):
             await (step._pull_instead() if step._is_void else step.run())
             step.answered = True
-            step._warn_of_dropped(replaced=True)
+            step._notices.dropped(replaced=True)
             return
         try:
             self._add_kept_rows(step)
@@ -534,18 +530,9 @@ class WorkerCore:
         self.made(step)
         step.answered = True
         if step.number == self._after_load and step._has_duplicates():
-            logger.warning(
-                'blocks of model "%s" may have left out step %d: an earlier attempt had made it '
-                "there, and a state was loaded since. To have it in all, load module and state "
-                "again",
-                self.model.name, step.number,
-            )  # fmt: skip
+            step._notices.made_before_load()
         elif step.number == self._withdrawn and step._has_duplicates():
-            logger.warning(
-                'step %d of model "%s" may have gradients of its earlier attempt, in parts that '
-                "were made before that was withdrawn",
-                step.number, self.model.name,
-            )  # fmt: skip
+            step._notices.made_before_withdrawal()
         try:
             await self._keep_texts(step._texts)
         except TensorholdError as failure:  # raised, it would have the step repeated
@@ -553,7 +540,7 @@ class WorkerCore:
         self.records.append(step.record())
         del self.records[:-RECORDS]
         step._warn_of_missed()
-        step._warn_of_dropped(replaced)
+        step._notices.dropped(replaced)
 
     async def retry(self) -> None:
         """Sends the unfinished step again, with the same bytes; it is made only once."""
