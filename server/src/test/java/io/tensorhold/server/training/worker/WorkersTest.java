@@ -12,6 +12,7 @@ import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.WorkerSession;
 import io.tensorhold.server.base.Reason;
 import io.tensorhold.server.base.Refusal;
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import io.tensorhold.server.raft.CatalogLog;
 import io.tensorhold.server.raft.Leadership;
@@ -40,6 +41,30 @@ class WorkersTest extends ThreeRanks {
       awake.sweep();
     }
     assertThat(catalog.state().worker(session)).isNull();
+  }
+
+  @Test
+  void workerThatJoinsAgainSparesItsSuccessorOnceAllServersWould() {
+    JoinModelRequest again =
+        JoinModelRequest.newBuilder().setModelId(model).setRank(0).setReplaces(join(0)).build();
+    raiseFormatLevel(FormatLevel.REJOINS - 1);
+    long successor = join(0);
+    workers.join(again, 1, "").join();
+    assertThat(catalog.state().worker(successor)).as("as earlier servers apply it").isNull();
+
+    raiseFormatLevel(FormatLevel.REJOINS);
+    successor = join(0);
+    assertThatThrownBy(() -> workers.join(again, 1, "").join())
+        .cause()
+        .isInstanceOfSatisfying(
+            Refusal.class, refusal -> assertThat(refusal.reason()).isEqualTo(Reason.RANK_TAKEN));
+    assertThat(catalog.state().worker(successor)).isNotNull();
+  }
+
+  private void raiseFormatLevel(int level) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getUpgradeBuilder().setSecret(catalog.state().secret()).setFormatLevel(level);
+    apply(command);
   }
 
   @Test
