@@ -270,8 +270,9 @@ public final class ClusterSurvey {
 
   /**
    * Whether a shard's leader no longer counts this server as a member, and is not making it one. A
-   * change of members goes on when the catalog takes a move back, and would need its vote for ever.
-   * Ask after the catalog has placed the shard elsewhere: a change that begins later knows that.
+   * change of members may go on when the catalog takes a move back, and would need its vote for
+   * ever. Ask after the catalog has placed the shard elsewhere: a change that begins later knows
+   * that.
    */
   boolean removedHere(int shard) {
     ClusterMap map = node.catalog().state().map();

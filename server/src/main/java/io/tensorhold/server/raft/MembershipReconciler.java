@@ -42,7 +42,8 @@ import org.slf4j.LoggerFactory;
  *
  * <p>A change of members lasts as long as a new one needs for its copy of the database, so it goes
  * on in the background. Shards change one at a time: copies would compete for the disk. The catalog
- * is small, and waits for none of them.
+ * is small, and waits for none of them. A move that the catalog takes back is cancelled as long as
+ * the new member has no vote.
  */
 final class MembershipReconciler {
   private static final Logger log = LoggerFactory.getLogger(MembershipReconciler.class);
@@ -112,6 +113,11 @@ final class MembershipReconciler {
   Map<String, String> align(Predicate<Server> isReachable, Predicate<String> hasSpace) {
     if (catalogChange.isDone()) {
       catalogChange = attempt("catalog", () -> alignCatalog(isReachable));
+    }
+    for (ShardReplica shard : shards) {
+      if (groups.cancelUnwanted(shard.group(), holders(shard))) {
+        log.info("the move of shard {} is given up: it is placed elsewhere now", shard.shard());
+      }
     }
     for (int i = 0; i < shards.size() && shardChange.isDone(); i++) {
       ShardReplica shard = shards.get(turn);
@@ -340,7 +346,7 @@ final class MembershipReconciler {
         // From now on its lead depends on others, and a slow one can cost it the overlays.
         beforeHandOver.accept(shard.shard());
       }
-      if (!groups.reconfigureIf(shard.group(), members, () -> isPlaced(shard, holders))) {
+      if (!reconfigure(shard, members, holders)) {
         return;
       }
     }
@@ -348,6 +354,19 @@ final class MembershipReconciler {
       var _ = handOver(shard, hasSpace, TRANSFER_MILLIS);
     } else if (changed && hasSpace.test(holders.getFirst())) {
       handOver(shard, holders.getFirst());
+    }
+  }
+
+  /** Changes the voters of a shard; false if the catalog has placed it otherwise meanwhile. */
+  private boolean reconfigure(ShardReplica shard, List<Server> members, List<String> holders)
+      throws IOException {
+    try {
+      return groups.reconfigureIf(shard.group(), members, () -> isPlaced(shard, holders));
+    } catch (IOException e) {
+      if (holders.equals(holders(shard))) {
+        throw e;
+      }
+      return false;
     }
   }
 

@@ -2,6 +2,7 @@ package io.tensorhold.server.raft;
 
 import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.raft.ratis.CloseDeadlockBreaker;
+import io.tensorhold.server.raft.ratis.StagedChange;
 import io.tensorhold.server.raft.snapshot.ApiAddress;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
@@ -152,6 +153,23 @@ final class RaftGroups {
     } finally {
       announced.remove(group);
     }
+  }
+
+  /**
+   * Ends a change of a shard's voters that waits for a new one which is no longer to get it.
+   *
+   * @param placed ids of the servers that the catalog places the shard on
+   * @return whether there was one
+   */
+  boolean cancelUnwanted(RaftGroupId group, List<String> placed) {
+    List<String> next = announced.get(group);
+    RaftServer.Division division = next == null ? null : raft.division(group);
+    if (next == null || division == null) {
+      return false;
+    }
+    List<String> present = members(division.getRaftConf());
+    return next.stream().anyMatch(id -> !present.contains(id) && !placed.contains(id))
+        && StagedChange.cancel(division);
   }
 
   /** See {@link ShardStatus#changing}. */

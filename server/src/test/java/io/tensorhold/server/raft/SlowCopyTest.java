@@ -87,6 +87,28 @@ class SlowCopyTest {
     }
   }
 
+  /** As for a lack of space: the new member answers, and never catches up. */
+  @Test
+  void moveThatIsTakenBackEndsAndTheNextOneIsMade(@TempDir Path directory) throws Exception {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode a = nodes.node("a");
+      placeOnNewServer(nodes);
+      try {
+        until("the copy", () -> aligns(a) && asked.isDone());
+        assertThat(a.held().getFirst().changing()).contains(moved);
+
+        place(a, List.of("a", "b", "c"));
+        until("the end of the change", () -> aligns(a) && a.held().getFirst().changing().isEmpty());
+        assertThat(a.shard(0).members()).containsExactly("a", "b", "c");
+        a.shard(0).append(Tensors.assign(0)).join();
+      } finally {
+        released.complete(null);
+      }
+      place(a, moved);
+      until("the next move", () -> aligns(a) && a.shard(0).members().equals(moved));
+    }
+  }
+
   /** Has the shard move to server d, whose copy waits until it is released. */
   private void placeOnNewServer(LocalNodes nodes) throws IOException {
     ClusterNode a = nodes.node("a");
@@ -101,9 +123,13 @@ class SlowCopyTest {
           asked.complete(null);
           released.join();
         });
+    place(a, moved);
+  }
+
+  private static void place(ClusterNode a, List<String> holders) {
     CatalogCommand.Builder place = CatalogCommand.newBuilder();
     place.getPlaceBuilder().addAllReplicas(List.of("a", "b", "c"));
-    place.getPlaceBuilder().addShardsBuilder().addAllServers(moved);
+    place.getPlaceBuilder().addShardsBuilder().addAllServers(holders);
     a.catalog().append(place.build()).join();
   }
 

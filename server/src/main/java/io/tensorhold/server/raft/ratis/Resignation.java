@@ -35,7 +35,7 @@ public final class Resignation {
     }
   }
 
-  private static Method method(Object of, String name, Class<?>... parameters)
+  static Method method(Object of, String name, Class<?>... parameters)
       throws NoSuchMethodException {
     Method method = of.getClass().getDeclaredMethod(name, parameters);
     method.setAccessible(true);
