@@ -35,7 +35,9 @@ import org.slf4j.LoggerFactory;
  */
 final class ConsistencyChecker implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ConsistencyChecker.class);
-  private static final long APPEND_SECONDS = 30;
+
+  /** Limit for applying the entry, which may wait for a flush of gigabytes. */
+  private static final long APPEND_SECONDS = 600;
 
   /** Least time for a member to apply the entry and to begin. */
   private static final long BEGIN_NANOS = Duration.ofSeconds(10).toNanos();

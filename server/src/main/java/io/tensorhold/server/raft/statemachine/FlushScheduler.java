@@ -9,9 +9,11 @@ import io.tensorhold.server.shard.command.EntryFormat;
 import io.tensorhold.server.shard.metadata.FlushPressure;
 import io.tensorhold.server.shard.row.VersionSweep;
 import io.tensorhold.server.store.StoreException;
+import io.tensorhold.server.store.StoreScan;
 import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -295,6 +297,37 @@ final class FlushScheduler {
 
   /** Flushes the state as it is now, and purges the log before it. */
   void flush() {
+    flush(() -> {});
+  }
+
+  /**
+   * Opens a scan of exactly the present state, which is flushed first on a thread of its own. This
+   * returns as soon as further entries can't change what the flush writes: when it has begun, or
+   * with dirty rows, which are not frozen, at its end.
+   *
+   * @param open runs while the database holds that state
+   */
+  CompletableFuture<StoreScan> scanPresent(Supplier<StoreScan> open) {
+    CompletableFuture<Void> frozen = new CompletableFuture<>();
+    CompletableFuture<StoreScan> scan =
+        CompletableFuture.supplyAsync(
+            () -> {
+              lock.lock();
+              try {
+                flush(() -> frozen.complete(null));
+                return open.get();
+              } finally {
+                lock.unlock();
+                frozen.complete(null);
+              }
+            },
+            Thread.ofPlatform().name("flush-compared").daemon()::start);
+    frozen.join();
+    return scan;
+  }
+
+  /** Runs {@code frozen} before it writes, unless later entries can change what it writes. */
+  private void flush(Runnable frozen) {
     ShardFlush flush;
     lock.lock();
     try {
@@ -307,6 +340,9 @@ final class FlushScheduler {
       long logged = clearLog();
       boolean written = false;
       try {
+        if (!flush.dirtyRows().hasRows()) {
+          frozen.run();
+        }
         flush.run(syncLog);
         written = true;
       } catch (RuntimeException e) {

@@ -1,10 +1,12 @@
 package io.tensorhold.server.raft.statemachine;
 
+import io.tensorhold.server.base.Refusal;
 import io.tensorhold.server.shard.StateChecksum;
 import io.tensorhold.server.store.StoreException;
 import io.tensorhold.server.store.StoreScan;
 import java.util.OptionalLong;
 import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.locks.LockSupport;
@@ -65,20 +67,37 @@ public final class ReplicaChecksums {
    *
    * @param state opens a scan, which is closed at the end; it may have to flush much
    */
-  void begin(long index, Supplier<StoreScan> state) {
+  void begin(long index, Supplier<CompletableFuture<StoreScan>> state) {
     replace(index);
-    try {
-      StoreScan scan = state.get();
-      synchronized (this) {
-        current = scan;
+    var _ =
+        state
+            .get()
+            .thenAccept(scan -> start(index, scan))
+            .exceptionally(
+                failure -> {
+                  log.warn(
+                      "shard {} has no checksum at index {}: {}",
+                      shard,
+                      index,
+                      Refusal.textOf(failure));
+                  end(index);
+                  return null;
+                });
+  }
+
+  private void start(long index, StoreScan scan) {
+    synchronized (this) {
+      if (computing == index) { // else it was given up during the flush
+        try {
+          executor.execute(() -> read(index, scan));
+          current = scan;
+          return;
+        } catch (RejectedExecutionException stopping) {
+          computing = -1;
+        }
       }
-      executor.execute(() -> read(index, scan));
-    } catch (RejectedExecutionException stopping) {
-      end(index);
-    } catch (RuntimeException e) {
-      end(index);
-      throw e;
     }
+    scan.close();
   }
 
   /** Ends the scan that is under way, without a checksum. */

@@ -368,7 +368,8 @@ public final class ShardStateMachine extends ReplicaStateMachine {
     byte[] outcomes = flushes.apply(target, entry.getTerm(), entry.getIndex(), data);
     updateLastAppliedTermIndex(entry.getTerm(), entry.getIndex());
     if (EntryFormat.isCompare(data)) {
-      beginChecksum(entry.getIndex());
+      checksums.begin(
+          entry.getIndex(), () -> flushes.scanPresent(() -> Objects.requireNonNull(store).scan()));
     }
     long bytes = data.stream().mapToLong(ByteBuffer::remaining).sum();
     retention.add(bytes);
@@ -400,14 +401,6 @@ public final class ShardStateMachine extends ReplicaStateMachine {
         "shard {} has a new leader or term: CHECKPOINTED models lose what was pushed to it since their last checkpoints, {} bytes of blocks and rows",
         shard(),
         bytes);
-  }
-
-  private void beginChecksum(long index) {
-    try {
-      checksums.begin(index, this::scan);
-    } catch (RuntimeException e) {
-      log.warn("shard {} has no checksum at index {}: {}", shard(), index, e.getMessage());
-    }
   }
 
   /** Flushes the state, and returns a scan of it as it is now, which goes on during pushes. */

@@ -128,6 +128,9 @@ public final class RowFlush implements FlushBatch.Rows {
           }
         });
     this.liveParts = parts.size();
+    if (liveParts == 0) {
+      beginVersions();
+    }
   }
 
   @Override
@@ -186,7 +189,7 @@ public final class RowFlush implements FlushBatch.Rows {
     }
   }
 
-  /** Whether it has any, once the last one was read. */
+  /** Whether it has any. If not, no later entry changes what the flush writes. */
   public boolean hasRows() {
     return !parts.isEmpty();
   }

@@ -24,6 +24,7 @@ import io.tensorhold.server.store.DiskFaults;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
 import io.tensorhold.server.store.StoreException;
+import io.tensorhold.server.store.StoreScan;
 import java.io.IOException;
 import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
@@ -40,7 +41,9 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -139,24 +142,61 @@ class FlushSchedulerTest {
         null, new RowPush(tag, Push.Operation.ADD, 7, Codec.F32, new long[] {1}, one));
   }
 
+  private static DiskFaults beforeWrites(Runnable action) {
+    return new DiskFaults() {
+      @Override
+      public void beforeWrite() {
+        action.run();
+      }
+    };
+  }
+
+  @Test
+  void entriesWaitForTheFlushOfAComparisonOnlyIfRowsAreDirty(@TempDir Path directory) {
+    AtomicReference<CompletableFuture<Boolean>> mayWrite =
+        new AtomicReference<>(CompletableFuture.completedFuture(true));
+    DiskFaults slow = beforeWrites(() -> mayWrite.get().join());
+    Path staging = directory.resolve("staging");
+    try (RocksDbResources rocks = new RocksDbResources(1 << 20);
+        ShardStore store =
+            new ShardStore(directory.resolve("db"), staging, rocks, _ -> false, slow);
+        ShardState state = new ShardState(0, store, () -> 64 << 20, Kernels.best());
+        SnapshotFetcher fetches =
+            new SnapshotFetcher(new NoPeers(), id -> null, Duration.ofSeconds(1))) {
+      FlushScheduler flushes = scheduler(rocks, fetches, state, _ -> {}, () -> {});
+      TableSettings rows = new TableSettings(1, Initializer.of("zeros", Map.of(), 1), 0);
+      ParameterRecord table = new ParameterRecord(7, DType.F32, Codec.F32, 0, 256, null, rows);
+      var _ = flushes.apply(state, 1, 1, entry(EntryFormat.register(table)));
+      var _ = flushes.apply(state, 1, 2, entry(addToRow(1)));
+      CompletableFuture<StoreScan> withRows = flushes.scanPresent(store::scan);
+      assertThat(state.flushedIndex()).isEqualTo(2);
+      withRows.join().close();
+
+      var _ = flushes.apply(state, 1, 3, entry(EntryFormat.version(VersionChange.seal(1, 7, 7))));
+      long then = state.checksum();
+      mayWrite.set(new CompletableFuture<Boolean>().completeOnTimeout(true, 30, TimeUnit.SECONDS));
+      CompletableFuture<StoreScan> withoutRows = flushes.scanPresent(store::scan);
+      var _ = flushes.apply(state, 1, 4, entry(addToRow(2))); // keeps the former row
+      assertThat(state.flushedIndex()).isEqualTo(2);
+      mayWrite.get().complete(true);
+      try (StoreScan scan = withoutRows.join()) {
+        assertThat(ReplicaChecksums.of(scan)).isEqualTo(new ReplicaChecksum(3, then));
+      }
+    }
+  }
+
   /** Forks may have taken the rows over since the state that the flush writes. */
   @Test
   void onlyEntriesThatDeleteRowsWaitForAFlush(@TempDir Path directory) throws Exception {
     CountDownLatch writes = new CountDownLatch(1);
-    CountDownLatch goesOn = new CountDownLatch(1);
+    CompletableFuture<Void> goesOn = new CompletableFuture<>();
     Executor threads = task -> Thread.ofPlatform().daemon().start(task);
     DiskFaults slow =
-        new DiskFaults() {
-          @Override
-          public void beforeWrite() throws IOException {
-            writes.countDown();
-            try {
-              goesOn.await();
-            } catch (InterruptedException e) {
-              throw new IOException(e);
-            }
-          }
-        };
+        beforeWrites(
+            () -> {
+              writes.countDown();
+              goesOn.join();
+            });
     Path staging = directory.resolve("staging");
     try (RocksDbResources rocks = new RocksDbResources(1 << 20);
         ShardStore store =
@@ -179,7 +219,7 @@ class FlushSchedulerTest {
         Thread.onSpinWait();
       }
       long during = state.appliedIndex();
-      goesOn.countDown();
+      goesOn.complete(null);
       flush.join();
       drop.join();
       assertThat(during).isEqualTo(2);

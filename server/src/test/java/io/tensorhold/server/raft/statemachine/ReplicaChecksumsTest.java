@@ -1,5 +1,6 @@
 package io.tensorhold.server.raft.statemachine;
 
+import static java.util.concurrent.CompletableFuture.completedFuture;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -8,10 +9,12 @@ import io.tensorhold.server.shard.ShardFlush;
 import io.tensorhold.server.shard.ShardState;
 import io.tensorhold.server.store.RocksDbResources;
 import io.tensorhold.server.store.ShardStore;
+import io.tensorhold.server.store.StoreScan;
 import java.nio.file.Path;
 import java.util.ArrayDeque;
 import java.util.Objects;
 import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -46,6 +49,10 @@ class ReplicaChecksumsTest {
     state.endFlush(flush, true);
   }
 
+  private CompletableFuture<StoreScan> scan() {
+    return completedFuture(store.scan());
+  }
+
   private void runAll() {
     while (!background.isEmpty()) {
       background.remove().run();
@@ -56,7 +63,7 @@ class ReplicaChecksumsTest {
   void checksumIsThatOfTheIndexThoughFlushesGoOn() {
     flushAt(5);
     long then = state.checksum();
-    checksums.begin(5, store::scan);
+    checksums.begin(5, this::scan);
     flushAt(9);
     assertThat(checksums.at(5)).isEmpty();
     runAll();
@@ -68,7 +75,7 @@ class ReplicaChecksumsTest {
   void scanThatIsGivenUpIsClosedAtOnce() {
     flushAt(5);
     var scan = store.scan();
-    checksums.begin(5, () -> scan);
+    checksums.begin(5, () -> completedFuture(scan));
     checksums.giveUp();
     assertThatThrownBy(() -> ReplicaChecksums.of(scan)).hasMessageContaining("closed");
     runAll();
@@ -77,11 +84,29 @@ class ReplicaChecksumsTest {
   }
 
   @Test
+  void scanThatIsGivenUpDuringItsFlushIsClosedWhenItOpens() {
+    CompletableFuture<StoreScan> opened = new CompletableFuture<>();
+    checksums.begin(5, () -> opened);
+    assertThat(checksums.isComputing(5)).isTrue();
+    checksums.giveUp();
+    flushAt(5);
+    opened.complete(store.scan());
+    assertThatThrownBy(() -> ReplicaChecksums.of(opened.join())).hasMessageContaining("closed");
+    assertThat(background).isEmpty();
+  }
+
+  @Test
+  void failedFlushEndsTheComputation() {
+    checksums.begin(5, () -> CompletableFuture.failedFuture(new IllegalStateException("full")));
+    assertThat(checksums.isComputing(5)).isFalse();
+  }
+
+  @Test
   void lastTwoAreKeptAndALaterEntryEndsAWalk() {
     for (long index : new long[] {5, 15, 25}) {
       flushAt(index);
-      checksums.begin(index - 1, store::scan);
-      checksums.begin(index, store::scan);
+      checksums.begin(index - 1, this::scan);
+      checksums.begin(index, this::scan);
       assertThat(checksums.isComputing(index - 1)).isFalse();
       assertThat(checksums.isComputing(index)).isTrue();
       runAll();
@@ -96,7 +121,7 @@ class ReplicaChecksumsTest {
   @Test
   void databaseThatIsClosedMeanwhileEndsTheWalk() {
     flushAt(5);
-    checksums.begin(5, store::scan);
+    checksums.begin(5, this::scan);
     state.close();
     store.close();
     runAll();
