@@ -140,6 +140,27 @@ class EvictionTest {
     }
   }
 
+  @Test
+  void assigningWhatAVersionHasRenewsOnlyRowsThatAge() {
+    assertThat(renewedByTheirOwnValues("aging", EvictionSpec.newBuilder().setTtlSeconds(3600)))
+        .isEqualTo(100);
+    assertThat(renewedByTheirOwnValues("counted", EvictionSpec.newBuilder().setMaxRows(400)))
+        .isZero();
+  }
+
+  private long renewedByTheirOwnValues(String name, EvictionSpec.Builder eviction) {
+    try (TensorholdClient client = Replicas.connect(processes);
+        Session session = client.openSession("test")) {
+      Table table = table(client, name, eviction);
+      push(session, table, Operation.ASSIGN, 1, keys(0, 100));
+      var _ = client.versions(client.model(name)).seal("v");
+      TableScan before = client.scan(table);
+      before.summary();
+      push(session, table, Operation.ASSIGN, 1, keys(0, 100));
+      return client.changes(table, before.version()).summary().getRows();
+    }
+  }
+
   private static boolean gone(TensorholdClient client, Table table, TableVersion since) {
     try {
       client.changes(table, since).summary();

@@ -111,7 +111,7 @@ public final class VersionSealer {
   private VersionChange.Kind kind(Model model) {
     boolean evicting =
         model.getSpec().getParametersList().stream()
-            .anyMatch(parameter -> parameter.getTable().hasEviction());
+            .anyMatch(parameter -> parameter.getTable().getEviction().getTtlSeconds() != 0);
     int level = node.catalog().state().formatLevel();
     if (level >= FormatLevel.SEALED_COUNTERS) {
       return evicting
