@@ -321,7 +321,9 @@ final class RowCache {
 
   /** The same of the rows that are not flushed. */
   void forEachUnflushedKey(LongConsumer keys) {
-    forEachKey(DIRTY | FLUSHING, keys);
+    if (unflushedRows() > 0) {
+      forEachKey(DIRTY | FLUSHING, keys);
+    }
   }
 
   /** Upper bound of their number. */
