@@ -3,10 +3,18 @@ package io.tensorhold.server.app;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.grpc.ManagedChannel;
+import io.grpc.ManagedChannelBuilder;
+import io.tensorhold.proto.v1.ClusterGrpc;
+import io.tensorhold.proto.v1.ClusterMap;
+import io.tensorhold.proto.v1.DrainServerRequest;
+import io.tensorhold.proto.v1.GetClusterMapRequest;
 import io.tensorhold.server.FreePort;
 import io.tensorhold.server.base.DataFiles;
 import io.tensorhold.server.base.FileUtil;
+import io.tensorhold.server.raft.SingleServerNode;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.URI;
@@ -81,14 +89,48 @@ class LostLogsTest {
       String id;
       try (TensorholdServer joined = TensorholdServer.start(second)) {
         id = joined.me().getId();
-        while (Files.readAllLines(files.identity()).contains("format=1")) {
-          Thread.sleep(20);
-        }
+        SingleServerNode.until("its first log", () -> hasLogs(files));
       }
       FileUtil.delete(files.logs());
       try (TensorholdServer again = TensorholdServer.start(second)) {
         assertThat(again.me().getId()).isNotEqualTo(id);
       }
+    }
+  }
+
+  @Test
+  void successorOfADrainedServerIsDrained() throws Exception {
+    try (TensorholdServer first =
+        TensorholdServer.start(config("first", "--shards=1", "--replication=1"))) {
+      ServerConfig second = config("second", "--join=" + first.me().getAddress());
+      ManagedChannel channel =
+          ManagedChannelBuilder.forTarget(first.me().getAddress()).usePlaintext().build();
+      try {
+        var cluster = ClusterGrpc.newBlockingStub(channel);
+        DataFiles files = new DataFiles(folder.resolve("second"));
+        try (TensorholdServer joined = TensorholdServer.start(second)) {
+          SingleServerNode.until("its first log", () -> hasLogs(files));
+          var _ =
+              cluster.drainServer(
+                  DrainServerRequest.newBuilder().setServerId(joined.me().getId()).build());
+        }
+        FileUtil.delete(files.logs());
+        try (TensorholdServer again = TensorholdServer.start(second)) {
+          assertThat(cluster.getClusterMap(GetClusterMapRequest.getDefaultInstance()))
+              .extracting(ClusterMap::getDrainingList)
+              .isEqualTo(List.of(again.me().getId()));
+        }
+      } finally {
+        channel.shutdownNow();
+      }
+    }
+  }
+
+  private static boolean hasLogs(DataFiles files) {
+    try {
+      return !Files.readAllLines(files.identity()).contains("format=1");
+    } catch (IOException e) {
+      throw new UncheckedIOException(e);
     }
   }
 
