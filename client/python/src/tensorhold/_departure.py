@@ -150,6 +150,7 @@ class Departure(Generic[W]):
                 joined.rank, model.name, self._handled,
             )  # fmt: skip
         last_step = worker.last_step
+        joined = await worker._tenure.to_leave(None if done else _rank.LEAVE_SECONDS)
         await _rank.leave(cluster, model, joined, last_step, done, patient, self.joined_after)
         self.has_finished = done
 

@@ -75,7 +75,7 @@ class WorkerCore:
         self._only_begun = False
         """Whether nothing had failed before `start` began the present step."""
         self._overflowed = False
-        """Whether the last step was withdrawn since its norm is not finite: nothing is owed."""
+        """Whether the last step was refused since its norm is not finite: nothing is owed."""
         self._overflown = (0, 0)
         """The last such step, and what its sums were made of: the next attempt tells the shards."""
         self._begun: StepCore | None = None
@@ -183,7 +183,7 @@ class WorkerCore:
             SessionExpiredError: it has lost its rank, and counts as failed from now on.
         """
         try:
-            await self._tenure.require()
+            await self._tenure.holder()
         except SessionExpiredError:
             self.failed, self._overflowed = True, False
             raise
@@ -300,7 +300,7 @@ class WorkerCore:
                 self.encoder.made()
             elif begun._open or any(begun._applied_pushes()):
                 begun._log_if_partial("given up")
-            elif begun.taken:
+            elif begun.taken and not has_overflown(begun._pushes):
                 self._withdrawn = begun.number
         self._begun = self.unfinished = None
 
@@ -520,7 +520,7 @@ class WorkerCore:
                 if "norm" in failure.details:
                     self._overflown = step.number, overflown(step._pushes)
                 await self._withdraw()  # before other ranks' next gradients complete the step
-                self._overflowed = "norm" in failure.details and self._begun is None
+                self._overflowed = "norm" in failure.details
             elif isinstance(failure, LimitError | DamagedError):
                 is_damaged = isinstance(failure, DamagedError)
                 step._to_repeat = is_damaged and step.number > self.last_step

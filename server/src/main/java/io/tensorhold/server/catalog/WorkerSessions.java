@@ -78,10 +78,20 @@ final class WorkerSessions {
 
   /**
    * The session that an earlier attempt of the request made, if that has finished or has had a
-   * successor. The request is a late copy then, whose answer nobody waits for.
+   * successor. The request is a late copy then, whose answer nobody waits for. Without an earlier
+   * attempt, the same of the session that it is to replace under a rank that is free by now.
    */
   OptionalLong outlived(JoinModelRequest request) {
-    Long session = repeated(request) == null ? formerNonces.get(request.getNonce()) : null;
+    if (repeated(request) != null) {
+      return OptionalLong.empty();
+    }
+    Long session = formerNonces.get(request.getNonce());
+    if (session == null
+        && request.getReplaces() != 0
+        && ended(request.getReplaces())
+        && !ranks(request.getModelId()).containsKey(request.getRank())) {
+      session = request.getReplaces();
+    }
     return session == null || lost(session) != null
         ? OptionalLong.empty()
         : OptionalLong.of(session);
