@@ -28,11 +28,13 @@ import io.tensorhold.proto.v1.ServerStatus;
 import io.tensorhold.proto.v1.StragglerPolicy;
 import java.lang.foreign.MemorySegment;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import org.jspecify.annotations.Nullable;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -41,6 +43,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Gradients in fewer bytes, what was left out of them, and DiLoCo, against a real server. */
 @Timeout(600)
@@ -547,6 +550,57 @@ class GradientCodecTest {
     for (String tensor : List.of("w", "v")) {
       assertThat(client.pullFloats(model.parameter(tensor))).containsOnly(8);
     }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"w", "v"})
+  void finishingDiLoCoNoticesAStepOfAnyTensorOfItsFragment(String stepped) {
+    create(Consistency.BSP, 2);
+    try (Worker finishing = client.joinModel(name, 0, 2)) {
+      Map<Parameter, float[]> values = zerosOfBoth(finishing);
+      DiLoCo outer = new DiLoCo(finishing, List.of(List.copyOf(values.keySet())), values, 6, 0);
+      CompletableFuture<Void> finished;
+      try (Worker other = client.joinModel(name, 1, 2)) {
+        finished = CompletableFuture.runAsync(outer::finish);
+        Map<Parameter, @Nullable MemorySegment> gradients = new HashMap<>();
+        zerosOfBoth(other).keySet().forEach(tensor -> gradients.put(tensor, null));
+        float[] twos = new float[ELEMENTS];
+        Arrays.fill(twos, 2);
+        gradients.put(other.model().parameter(stepped), MemorySegment.ofArray(twos));
+        other.step(1, gradients).join();
+      }
+      finished.join();
+      assertThat(values.get(finishing.model().parameter(stepped))).containsOnly(-1);
+      assertThat(outer.outerSteps()).isEqualTo(2);
+    }
+  }
+
+  @Test
+  void finishingDiLoCoHasTheStoredValuesAfterAStepWithoutIt() {
+    ModelSpec.Builder spec =
+        new NewModel(name).tensor("a", 1).optimizer("sgd", Map.of("lr", 1.0)).bsp(2).spec();
+    Parameter a =
+        client
+            .create(spec.setOnStraggler(StragglerPolicy.PROCEED).setStragglerTimeoutMs(500).build())
+            .parameter("a");
+    Map<Parameter, float[]> values = Map.of(a, new float[1]);
+    try (Worker late = client.joinModel(name, 1, 2)) {
+      DiLoCo outer = new DiLoCo(late, List.of(List.of(a)), values, 2, 0);
+      try (Worker other = client.joinModel(name, 0, 2)) {
+        other.step(1, Map.of(a, MemorySegment.ofArray(new float[] {1}))).join();
+        other.step(2, Map.of(a, MemorySegment.ofArray(new float[] {2}))).join();
+      }
+      assertThatThrownBy(outer::finish)
+          .isInstanceOfSatisfying(
+              TensorholdException.class, e -> assertThat(e.reason()).isEqualTo("STEP_CLOSED"));
+      assertThat(values.get(a)).containsExactly(-3);
+    }
+  }
+
+  private static Map<Parameter, float[]> zerosOfBoth(Worker worker) {
+    ModelHandle model = worker.model();
+    return Map.of(
+        model.parameter("w"), new float[ELEMENTS], model.parameter("v"), new float[ELEMENTS]);
   }
 
   /** Makes inner steps, and checks that the worker has the values of the store in the end. */

@@ -2,7 +2,6 @@ package io.tensorhold.client;
 
 import io.tensorhold.proto.v1.ShardSteps;
 import java.lang.foreign.MemorySegment;
-import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -267,8 +266,7 @@ public final class DiLoCo {
     try {
       join(worker.step(outerSteps + 1, nothing));
     } catch (TensorholdException e) {
-      var _ = next(false); // to be sent again, and to bring the values
-      throw e;
+      throw failed(next(false), e); // unless that ends it, it is sent again and brings the values
     }
     outerSteps++;
     if (optimizerSteps(fragment) == before) {
@@ -287,21 +285,17 @@ public final class DiLoCo {
     }
   }
 
-  /** The steps that the optimizer has made of a fragment, as its smallest tensor tells. */
+  /**
+   * The sum of the optimizer's steps over all blocks of a fragment. Any one may miss a step: it had
+   * made it before a worker was killed, or no rank has a gradient of its tensor.
+   */
   private long optimizerSteps(List<Parameter> fragment) {
     AtomicLong steps = new AtomicLong();
-    fragment.stream()
-        .filter(parameter -> parameter.blocks() > 0)
-        .min(Comparator.comparingLong(Parameter::elements))
-        .ifPresent(
-            smallest ->
-                worker
-                    .reader()
-                    .pullBlocks(
-                        worker.model(),
-                        List.of(smallest.range(0, 1)),
-                        null,
-                        (block, values) -> steps.set(block.getStep())));
+    var blocks = fragment.stream().filter(one -> one.blocks() > 0).map(Parameter::allBlocks);
+    worker
+        .reader()
+        .pullBlocks(
+            worker.model(), blocks.toList(), null, (block, _) -> steps.addAndGet(block.getStep()));
     return steps.get();
   }
 
