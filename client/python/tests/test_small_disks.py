@@ -449,3 +449,28 @@ def test_compaction_that_does_not_fit_is_not_repeated_with_each_flush(start: Sta
         for _ in range(150):
             until(is_taken)
     assert 1 <= log.read_text().count("COMPACTION of the database") <= 2
+
+
+def test_disk_of_the_databases_without_inodes_counts_as_full(start: Start) -> None:
+    """The log is on another disk, and never fails."""
+    server = start("--shards=1", mebibytes=400, folder="shards", inodes=100)
+    other = server.folder / "data" / "shards" / "other"
+    with tensorhold.connect(server.address, deadline=120) as client:
+        model = client.create_model("m", {"w": [4]})
+        other.mkdir()
+        with contextlib.suppress(OSError):
+            for number in range(100):
+                (other / str(number)).touch()
+        client.create_model("deleted", {"w": [4]})
+        client.delete_model("deleted")  # a flush follows
+
+        def is_refused() -> bool:
+            try:
+                client.push(model, {"w": np.ones(4, "f4")}, "add")
+            except tensorhold.LimitError:
+                return True
+            return False
+
+        until(is_refused)
+        shutil.rmtree(other)
+        until(lambda: not is_refused())

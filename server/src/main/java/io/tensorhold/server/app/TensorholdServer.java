@@ -168,12 +168,7 @@ public final class TensorholdServer implements AutoCloseable {
                   tls));
       DiskSpaceMonitor disk =
           new DiskSpaceMonitor(
-              () ->
-                  free.leastAfter(
-                      node.unwrittenBytes()
-                          + Math.max(0, node.spaceForRewrite() - reserve.bytes())),
-              node::checkpointBytes,
-              reserve.bytes());
+              () -> freeBytes(free, node, reserve.bytes()), node::checkpointBytes, reserve.bytes());
       secret.follow(node.catalog().state());
       if (identity.founded()) {
         node.requireCatalogLog();
@@ -403,6 +398,14 @@ public final class TensorholdServer implements AutoCloseable {
       }
       log.warn("{}", text);
     }
+  }
+
+  /** Of the fullest disk, after the flushes and rewrites that are due. */
+  private static long freeBytes(FreeSpace free, ClusterNode node, long reserve) {
+    long due = node.unwrittenBytes() + Math.max(0, node.spaceForRewrite() - reserve);
+    long left = free.leastAfter(due);
+    // Logs on another disk may never fail.
+    return left >= reserve && node.flushLacksSpace() && !free.takesFiles() ? 0 : left;
   }
 
   private static void requireFree(Map<String, Address> ports) {

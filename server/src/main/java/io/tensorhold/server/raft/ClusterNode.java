@@ -649,6 +649,11 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
     return flushDurations;
   }
 
+  /** Whether the last flush of a shard has failed for a lack of space. */
+  public boolean flushLacksSpace() {
+    return shards.stream().anyMatch(shard -> shard.stateMachine().flushLacksSpace());
+  }
+
   /** Shards whose last flush failed. */
   public long failingFlushes() {
     return shards.stream().filter(shard -> shard.stateMachine().isFlushFailing()).count();
