@@ -12,6 +12,7 @@ import java.util.Map;
 import java.util.OptionalLong;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -36,8 +37,8 @@ import org.slf4j.LoggerFactory;
 final class ConsistencyChecker implements AutoCloseable {
   private static final Logger log = LoggerFactory.getLogger(ConsistencyChecker.class);
 
-  /** Limit for applying the entry, which may wait for a flush of gigabytes. */
-  private static final long APPEND_SECONDS = 600;
+  /** How long other shards wait for the entry of one, which may wait for a flush of gigabytes. */
+  private static final long APPEND_SECONDS = 30;
 
   /** Least time for a member to apply the entry and to begin. */
   private static final long BEGIN_NANOS = Duration.ofSeconds(10).toNanos();
@@ -64,6 +65,9 @@ final class ConsistencyChecker implements AutoCloseable {
   private final CatalogReplica catalog;
   private final Duration interval;
   private final Map<ShardReplica, Round> rounds = new HashMap<>();
+
+  /** The indexes of entries that are not applied yet. */
+  private final Map<ShardReplica, CompletableFuture<Long>> appended = new HashMap<>();
 
   /** When the last comparison of each shard ended. */
   private final Map<ShardReplica, Long> ended = new HashMap<>();
@@ -123,7 +127,10 @@ final class ConsistencyChecker implements AutoCloseable {
     Round round = rounds.get(shard);
     if (!shard.leadership().leads()) {
       rounds.remove(shard);
+      appended.remove(shard);
       shard.compared(-1, "");
+    } else if (appended.containsKey(shard)) {
+      beginIfApplied(shard);
     } else if (round != null) {
       gather(shard, round);
       boolean all = round.checksums.keySet().containsAll(shard.members());
@@ -134,13 +141,21 @@ final class ConsistencyChecker implements AutoCloseable {
       }
     } else if (System.nanoTime() - ended.get(shard) >= interval.toNanos()
         && rounds.values().stream().noneMatch(other -> other.computing)) {
-      long index =
-          shard
-              .append(LogEntry.of(EntryFormat.compare()))
-              .orTimeout(APPEND_SECONDS, TimeUnit.SECONDS)
-              .join()
-              .index();
-      rounds.put(shard, new Round(index));
+      CompletableFuture<Long> index =
+          shard.append(LogEntry.of(EntryFormat.compare())).thenApply(entry -> entry.index());
+      appended.put(shard, index);
+      var _ =
+          index
+              .handle((_, _) -> true)
+              .completeOnTimeout(false, APPEND_SECONDS, TimeUnit.SECONDS)
+              .join();
+      beginIfApplied(shard);
+    }
+  }
+
+  private void beginIfApplied(ShardReplica shard) {
+    if (appended.get(shard).isDone()) {
+      rounds.put(shard, new Round(appended.remove(shard).join()));
     }
   }
 
