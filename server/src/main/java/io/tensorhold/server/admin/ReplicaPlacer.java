@@ -109,8 +109,8 @@ final class ReplicaPlacer {
   }
 
   /**
-   * Places shards where they still are if the servers that they move to have no space for them,
-   * were removed, or the only one is gone. The next rounds move them to others.
+   * Places shards where they still are if the servers that they move to have no space for them, are
+   * drained, were removed, or the only one is gone. The next rounds move them to others.
    */
   void abandonMoves() {
     ClusterMap map = catalog.state().map();
@@ -118,6 +118,10 @@ final class ReplicaPlacer {
     Set<String> silent = survey.unreachable(gone).keySet();
     List<String> servers = idsOf(map);
     Predicate<String> isGone = id -> silent.contains(id) || !servers.contains(id);
+    Predicate<String> takesNone =
+        id ->
+            map.getDrainingList().contains(id)
+                || (reports.containsKey(id) && lacksSpace(reports.get(id)));
     List<List<String>> placed = new ArrayList<>();
     map.getShardsList().forEach(shard -> placed.add(List.copyOf(shard.getReplicasList())));
     List<Integer> abandoned = new ArrayList<>();
@@ -128,7 +132,7 @@ final class ReplicaPlacer {
               continue;
             }
             List<String> before = placed.get(shard.shard());
-            boolean stuck = isStuck(leader, shard, before, reports, isGone);
+            boolean stuck = isStuck(leader, shard, before, reports, isGone, takesNone);
             List<String> now =
                 filled(stuck ? present(leader, shard, before, map) : before, shard, map);
             if (!now.equals(before)) {
@@ -137,16 +141,44 @@ final class ReplicaPlacer {
             }
           }
         });
+    List<String> voters = withSubstitutes(map, reports, takesNone);
+    if (!abandoned.isEmpty() || !voters.equals(map.getCatalogReplicasList())) {
+      append(new Placement(voters, placed));
+    }
     if (!abandoned.isEmpty()) {
-      append(new Placement(map.getCatalogReplicasList(), placed));
       log.info(
-          "shards {} stay where they are: the servers to get them lack space or are gone",
+          "shards {} stay where they are: the servers to get them lack space, are drained or are gone",
           abandoned);
     }
   }
 
+  private static boolean lacksSpace(PeerStatus report) {
+    return report.diskFull() || report.space().missing() > 0;
+  }
+
   /**
-   * Whether a server that is to get a shard has refused its copy, the only one is gone, or all that
+   * The catalog's planned voters, with others beside those that have no vote yet and a full disk.
+   * None is taken back: it may be getting its vote just now, and could not give it up.
+   */
+  private List<String> withSubstitutes(
+      ClusterMap map, Map<String, PeerStatus> reports, Predicate<String> takesNone) {
+    List<String> planned = map.getCatalogReplicasList();
+    List<String> members = catalog.members();
+    long full =
+        planned.stream()
+            .filter(id -> !members.contains(id))
+            .filter(id -> reports.containsKey(id) && reports.get(id).diskFull())
+            .count();
+    long lacking = full == 0 ? 0 : Math.max(0, map.getReplication() - (planned.size() - full));
+    Stream<String> others =
+        idsOf(map).stream()
+            .filter(id -> !planned.contains(id) && reports.containsKey(id) && !takesNone.test(id))
+            .sorted();
+    return Stream.concat(planned.stream(), others.limit(lacking)).toList();
+  }
+
+  /**
+   * Whether a server that is to get a shard takes no replicas, the only one is gone, or all that
    * are to keep it are too full to lead it.
    */
   private static boolean isStuck(
@@ -154,7 +186,8 @@ final class ReplicaPlacer {
       ShardStatus shard,
       List<String> placed,
       Map<String, PeerStatus> reports,
-      Predicate<String> isGone) {
+      Predicate<String> isGone,
+      Predicate<String> takesNone) {
     if (shard.members().isEmpty()) {
       return false; // they are being changed
     }
@@ -163,9 +196,7 @@ final class ReplicaPlacer {
         && !shard.members().containsAll(placed)) {
       return true; // the catalog would refuse to remove that server
     }
-    return placed.stream()
-            .filter(id -> !shard.members().contains(id))
-            .anyMatch(id -> reports.containsKey(id) && reports.get(id).space().missing() > 0)
+    return placed.stream().filter(id -> !shard.members().contains(id)).anyMatch(takesNone)
         || (!placed.contains(leader)
             && placed.stream()
                 .allMatch(id -> reports.containsKey(id) && reports.get(id).diskFull()));
@@ -214,8 +245,7 @@ final class ReplicaPlacer {
         .forEach(
             (id, report) -> {
               // Replicas that wait for space come first, and so do writes.
-              boolean full = report.diskFull() || report.space().missing() > 0;
-              free.put(id, full ? 0 : report.space().free());
+              free.put(id, lacksSpace(report) ? 0 : report.space().free());
               for (ShardStatus held : report.shards()) {
                 sizes[held.shard()] = Math.max(sizes[held.shard()], held.bytes());
               }

@@ -276,11 +276,13 @@ final class MembershipReconciler {
     if (!raft.leadership(group).leads() || map.getServersCount() == 0) {
       return;
     }
-    List<Server> voters = withMe(servers(map, map.getCatalogReplicasList()));
-    requireShardsLeft(groups.members(group), ids(voters));
+    List<Server> planned = withMe(servers(map, map.getCatalogReplicasList()));
+    requireShardsLeft(groups.members(group), ids(planned));
+    List<Server> voters = prepareVoters(planned, map.getReplication(), isReachable);
     List<Server> listeners = new ArrayList<>(map.getServersList());
     listeners.removeAll(voters);
     List<String> listening = groups.listeners(group);
+    listeners.removeIf(server -> planned.contains(server) && !listening.contains(server.getId()));
     if (map.getServersCount() < map.getReplication()) { // so servers that join get no shards
       Set<String> serving = new HashSet<>(listening);
       map.getShardsList().forEach(shard -> serving.addAll(shard.getReplicasList()));
@@ -291,12 +293,29 @@ final class MembershipReconciler {
             !listening.contains(server.getId())
                 && !(isReachable.test(server) && prepareListener(server)));
     if (!groups.members(group).equals(ids(voters)) || !listening.equals(ids(listeners))) {
-      prepare(group, voters, isReachable);
       groups.reconfigure(group, voters, listeners);
     }
     if (!map.getCatalogReplicasList().contains(me.getId())) {
       var _ = groups.transferLeadership(group, TRANSFER_MILLIS);
     }
+  }
+
+  /** The catalog's voters, without new ones that can't get a replica if enough are left. */
+  private List<Server> prepareVoters(
+      List<Server> planned, int enough, Predicate<Server> isReachable) throws IOException {
+    List<Server> voters = new ArrayList<>(planned);
+    for (Server voter : planned) {
+      try {
+        prepare(catalog.group(), List.of(voter), isReachable);
+      } catch (IOException e) {
+        voters.remove(voter);
+        if (voters.size() < enough) {
+          throw e;
+        }
+        failures.put(LISTENER + voter.getId(), String.valueOf(e.getMessage()));
+      }
+    }
+    return voters;
   }
 
   /**

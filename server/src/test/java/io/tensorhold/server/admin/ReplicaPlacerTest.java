@@ -104,6 +104,46 @@ class ReplicaPlacerTest {
     assertThat(placed()).containsExactly("s4");
   }
 
+  /** It can't even create the replica, and so never asks for a copy. */
+  @Test
+  void shardStaysIfTheDiskToGetItIsFull() {
+    report("s2", false, ENOUGH, replica(true, "s2"));
+    report("s3", true, new ReplicaSpace(0, 0));
+    placer.abandonMoves();
+    assertThat(placed()).containsExactly("s2");
+  }
+
+  @Test
+  void shardStaysIfTheServerToGetItIsDrained() {
+    report("s2", false, ENOUGH, replica(true, "s2"));
+    CatalogCommand.Builder drain = CatalogCommand.newBuilder();
+    drain.getDrainBuilder().setServerId("s3");
+    catalog.append(drain.build()).join();
+    placer.abandonMoves();
+    assertThat(placed()).containsExactly("s2");
+  }
+
+  @Test
+  void catalogGetsAnotherVoterBesideAPlannedOneWhoseDiskIsFull() {
+    move(3, List.of("s2", "s3", "s4"));
+    CatalogCommand.Builder place = CatalogCommand.newBuilder();
+    place.getPlaceBuilder().addAllReplicas(List.of("s1", "s2", "s3"));
+    place.getPlaceBuilder().addShardsBuilder().addAllServers(placed());
+    catalog.append(place.build()).join();
+    report("s3", true, new ReplicaSpace(0, 0));
+    report("s4", true, new ReplicaSpace(0, 0));
+
+    catalog.members = List.of("s1", "s2", "s3");
+    placer.abandonMoves();
+    assertThat(catalog.state().map().getCatalogReplicasList()).as("if it votes").hasSize(3);
+
+    catalog.members = List.of("s1");
+    placer.abandonMoves();
+    placer.abandonMoves();
+    assertThat(catalog.state().map().getCatalogReplicasList())
+        .containsExactly("s1", "s2", "s3", "s5");
+  }
+
   /** Without it, the leader would log members of which no majority can ever vote. */
   @Test
   void serverKeepsACopyThatTheLeaderIsGivingAVote() {

@@ -10,6 +10,7 @@ import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Predicate;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -41,6 +42,31 @@ class SlowChangeTest {
           });
 
       assertThat(leader.shard(0).members()).containsExactly("a", "b");
+    }
+  }
+
+  @Test
+  void catalogGetsEnoughVotersBesideOneThatCannotBePrepared(@TempDir Path directory)
+      throws IOException {
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      ClusterNode leader = nodes.node("a");
+      nodes.join("d");
+      nodes.join("e");
+      place(leader, List.of("a", "b", "c", "d", "e"), List.of("a", "b", "c"));
+      Predicate<Server> isReachable = server -> !server.getId().equals("d");
+      SingleServerNode.until(
+          "the new voter",
+          () -> {
+            var _ = leader.align(isReachable, _ -> true);
+            return leader.catalog().members().contains("e");
+          });
+      assertThat(leader.catalog().members()).containsExactly("a", "b", "c", "e");
+      SingleServerNode.until(
+          "the other one",
+          () -> {
+            var _ = leader.align(_ -> true, _ -> true);
+            return leader.catalog().members().contains("d");
+          });
     }
   }
 
