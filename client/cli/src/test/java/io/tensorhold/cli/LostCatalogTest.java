@@ -101,6 +101,7 @@ class LostCatalogTest {
       processes.kill(1);
       processes.restart(1);
       ClientOptions options = new ClientOptions(List.of(processes.address(1)));
+      TensorholdClient.connect(options.withDeadline(Duration.ofMinutes(3))).close(); // its start
       try (TensorholdClient client =
           TensorholdClient.connect(options.withDeadline(Duration.ofSeconds(20)))) {
         Replicas.until("it to give up the leader", () -> client.map().getAgeMs() > 0);

@@ -107,6 +107,7 @@ class ReplicaPlacerTest {
   /** It can't even create the replica, and so never asks for a copy. */
   @Test
   void shardStaysIfTheDiskToGetItIsFull() {
+    move(3, List.of("s2", "s3", "s4"));
     report("s2", false, ENOUGH, replica(true, "s2"));
     report("s3", true, new ReplicaSpace(0, 0));
     placer.abandonMoves();
