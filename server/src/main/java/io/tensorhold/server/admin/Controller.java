@@ -86,13 +86,14 @@ public final class Controller implements AutoCloseable {
   private Map<Integer, Long> leaving = new HashMap<>();
 
   private int rounds;
+
+  /** What the last look at the disks could not do. */
+  private volatile List<String> diskProblems = List.of();
+
+  /** Disks have a thread of their own: they fill up while a round waits for changes of members. */
   private final ScheduledExecutorService loop =
-      Executors.newSingleThreadScheduledExecutor(
-          task -> {
-            Thread thread = new Thread(task, "controller");
-            thread.setDaemon(true);
-            return thread;
-          });
+      Executors.newScheduledThreadPool(
+          2, Thread.ofPlatform().name("controller").daemon().factory());
 
   /** A controller of what this server leads. */
   public Controller(ClusterNode node, ClusterSurvey survey, FullDisk disk, ClusterSecret secret) {
@@ -106,6 +107,7 @@ public final class Controller implements AutoCloseable {
 
   /** Starts the loop. */
   public void start() {
+    var _ = loop.scheduleWithFixedDelay(this::relieveDisk, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
     var _ = loop.scheduleWithFixedDelay(this::runRound, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
   }
 
@@ -114,9 +116,14 @@ public final class Controller implements AutoCloseable {
     void run() throws IOException;
   }
 
-  private void runRound() {
+  private void relieveDisk() {
     List<String> problems = new ArrayList<>();
     attempt(disk::relieve, problems);
+    diskProblems = problems;
+  }
+
+  private void runRound() {
+    List<String> problems = new ArrayList<>(diskProblems);
     attempt(() -> poll(problems), problems);
     attempt(() -> problems.addAll(placer.place()), problems);
     attempt(

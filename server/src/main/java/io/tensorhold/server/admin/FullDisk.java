@@ -6,8 +6,10 @@ import io.tensorhold.server.raft.ClusterNode;
 import io.tensorhold.server.raft.ShardStatus;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.LongSupplier;
 
@@ -26,6 +28,9 @@ public final class FullDisk {
 
   private static final int WAITING_ROUNDS = 10;
 
+  /** Time between two polls for the copies to forks. Each takes the longer, the more tasks wait. */
+  private static final long POLL_NANOS = 500_000_000L;
+
   private final ClusterNode node;
   private final ClusterSurvey survey;
   private final LongSupplier available;
@@ -42,6 +47,9 @@ public final class FullDisk {
 
   /** Rounds for which a fork still counts as waiting for space, as it asks again in each. */
   private final AtomicInteger flattenWaits = new AtomicInteger();
+
+  /** By shard, when a poll last found a majority with space, in {@link System#nanoTime}. */
+  private final Map<Integer, Long> votersHadSpace = new ConcurrentHashMap<>();
 
   /** Whether the shards were told to flush since the disk became full. */
   private boolean flushed;
@@ -118,10 +126,15 @@ public final class FullDisk {
       flattenWaits.set(WAITING_ROUNDS);
       throw new TooLarge();
     }
+    Long polled = votersHadSpace.get(shard);
+    if (survey.diskFull() || (polled != null && System.nanoTime() - polled < POLL_NANOS)) {
+      return;
+    }
     List<ShardStatus> own = node.held().stream().filter(held -> held.shard() == shard).toList();
-    if (!survey.diskFull() && !survey.fullVoters(own).isEmpty()) {
+    if (!survey.fullVoters(own).isEmpty()) {
       throw new Refusal(Reason.DISK_FULL, NO_SPACE);
     }
+    votersHadSpace.put(shard, System.nanoTime());
   }
 
   /** An entry does not fit the disk; a smaller one may. */
@@ -150,7 +163,7 @@ public final class FullDisk {
 
   /**
    * Frees what logs and databases keep, also for a fork that waits for space, and transfers
-   * leadership. Called in each round.
+   * leadership. Called twice a second, by one thread at a time.
    */
   void relieve() {
     boolean waits = flattenWaits.getAndUpdate(rounds -> Math.max(0, rounds - 1)) > 0;

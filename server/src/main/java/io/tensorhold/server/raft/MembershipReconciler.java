@@ -48,7 +48,7 @@ import org.slf4j.LoggerFactory;
 final class MembershipReconciler {
   private static final Logger log = LoggerFactory.getLogger(MembershipReconciler.class);
 
-  /** How long a controller waits for a change: most are made in less. */
+  /** How long a controller waits for a change, and begins further ones: most are made in less. */
   private static final int WAIT_SECONDS = 10;
 
   /**
@@ -119,7 +119,8 @@ final class MembershipReconciler {
         log.info("the move of shard {} is given up: it is placed elsewhere now", shard.shard());
       }
     }
-    for (int i = 0; i < shards.size() && shardChange.isDone(); i++) {
+    long end = System.nanoTime() + TimeUnit.SECONDS.toNanos(WAIT_SECONDS);
+    for (int i = 0; i < shards.size() && shardChange.isDone() && System.nanoTime() - end < 0; i++) {
       ShardReplica shard = shards.get(turn);
       turn = (turn + 1) % shards.size();
       shardChange = attempt("shard " + shard.shard(), () -> align(shard, isReachable, hasSpace));

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.proto.v1.DType;
 import io.tensorhold.proto.v1.Model;
+import io.tensorhold.proto.v1.Server;
 import io.tensorhold.server.catalog.CatalogState;
 import io.tensorhold.server.catalog.ClusterSecret;
 import io.tensorhold.server.catalog.ParameterIds;
@@ -52,6 +53,41 @@ class ControllerTest {
 
   private Controller controller(ClusterNode node, ClusterSurvey survey, LongSupplier space) {
     return new Controller(node, survey, new FullDisk(node, survey, space, 0), secret);
+  }
+
+  /** Adds a member to the catalog that only the survey's poll stands for. */
+  static void addServer(ClusterNode node) {
+    Server.Builder other = Server.newBuilder().setId("x").setAddress("x:1").setRaftAddress("x:2");
+    node.catalog().append(CatalogCommand.newBuilder().setJoin(other).build()).join();
+  }
+
+  @Test
+  void diskIsWatchedWhileARoundWaits(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      secret.follow(node.catalog().state());
+      CompletableFuture<Void> waits = new CompletableFuture<>();
+      CompletableFuture<Void> goesOn = new CompletableFuture<>();
+      AtomicLong looks = new AtomicLong();
+      ClusterSurvey survey =
+          new ClusterSurvey(
+              node,
+              _ -> {
+                waits.complete(null);
+                goesOn.join();
+                throw new IOException("silent");
+              },
+              secret,
+              () -> looks.incrementAndGet() < 0);
+      addServer(node);
+      try (Controller controller = controller(node, survey, () -> 1L << 30)) {
+        controller.start();
+        waits.join();
+        long before = looks.get();
+        SingleServerNode.until("looks at the disk", () -> looks.get() > before + 10);
+        goesOn.complete(null);
+      }
+    }
   }
 
   @Test

@@ -3,14 +3,18 @@ package io.tensorhold.server.admin;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.tensorhold.server.catalog.ClusterSecret;
+import io.tensorhold.server.catalog.FormatLevel;
 import io.tensorhold.server.raft.ClusterNode;
+import io.tensorhold.server.raft.ReplicaSpace;
 import io.tensorhold.server.raft.SingleServerNode;
 import io.tensorhold.server.raft.Tensors;
 import java.io.IOException;
 import java.nio.file.Path;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.BooleanSupplier;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -59,6 +63,30 @@ class FullDiskTest {
       full.set(false);
 
       assertThat(disk.refusesWrites()).isFalse();
+    }
+  }
+
+  @Test
+  void entriesOfAFlattenSharePolls(@TempDir Path folder) throws IOException {
+    try (SingleServerNode server = new SingleServerNode(folder, 1)) {
+      ClusterNode node = server.node();
+      ControllerTest.addServer(node);
+      AtomicLong polls = new AtomicLong();
+      ClusterSurvey survey =
+          new ClusterSurvey(
+              node,
+              other -> {
+                polls.incrementAndGet();
+                ReplicaSpace space = new ReplicaSpace(1 << 30, 0);
+                return new PeerStatus(other, List.of(), FormatLevel.LATEST, false, space, false);
+              },
+              new ClusterSecret(false),
+              () -> false);
+      Runnable beforeEntry = new FullDisk(node, survey, () -> 1L << 30, 0).admit(0, 1, () -> 1);
+
+      IntStream.range(0, 1000).forEach(_ -> beforeEntry.run());
+
+      assertThat(polls.get()).isBetween(1L, 500L);
     }
   }
 
