@@ -41,7 +41,6 @@ import org.apache.ratis.proto.RaftProtos.RaftPeerRole;
 import org.apache.ratis.protocol.RaftGroupId;
 import org.apache.ratis.protocol.RaftPeer;
 import org.apache.ratis.server.RaftServer;
-import org.apache.ratis.server.protocol.TermIndex;
 import org.apache.ratis.statemachine.StateMachine;
 import org.jspecify.annotations.Nullable;
 import org.slf4j.Logger;
@@ -72,6 +71,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
   private final GroupLogs logs;
   private final LeftReplicas left;
   private final ReplicaRepair repair;
+  private final ReplicaRemoval removal;
   private final ConsistencyChecker checker;
   private final LocalReplicas replicas;
   private final MembershipReconciler reconciler;
@@ -175,6 +175,7 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
       shardsByGroup.put(group, shards.getLast());
     }
     this.repair = new ReplicaRepair(raft, logs, shards, fetcher, catalog, disk.exhausted());
+    this.removal = new ReplicaRemoval(raft, logs, left, repair);
     this.checker =
         new ConsistencyChecker(me.getId(), shards, peers, catalog, settings.compareInterval());
     this.replicas =
@@ -501,60 +502,17 @@ public final class ClusterNode implements ClusterLogs, AutoCloseable {
 
   /** The shards that have files here and that this server does not lead, running or not. */
   public List<Integer> notLed() {
-    return shards.stream()
-        .filter(one -> raft.holds(one.group()) ? !one.leadership().leads() : repair.keepsOut(one))
-        .map(ShardReplica::shard)
-        .toList();
+    return shards.stream().filter(removal::isCandidate).map(ShardReplica::shard).toList();
   }
 
-  /**
-   * Ends this server's part in a shard that goes on without it, and deletes its files.
-   *
-   * @param applied its {@link #applied} index when the leader did not count it. A replica that gets
-   *     further may have been given a vote since, by a change of members that was under way
-   * @throws IOException if it can't now, for example because the replica is being repaired
-   */
+  /** See {@link ReplicaRemoval#run}. */
   public void leave(int shard, long applied) throws IOException {
-    ShardReplica replica = shards.get(shard);
-    if (!replica.replacing.tryLock()) {
-      throw new IOException("shard %d is being repaired, and leaves after that".formatted(shard));
-    }
-    try {
-      boolean runs = !repair.keepsOut(replica);
-      if (runs && !raft.holds(replica.group())) {
-        throw new IOException("shard %d is stopped, and leaves once it runs".formatted(shard));
-      }
-      var _ = raft.division(replica.group()); // a start that is under way ends first
-      ShardStateMachine closing = replica.stateMachine();
-      left.add(
-          replica.group(),
-          closing.files().directory(),
-          () -> {
-            if (runs) {
-              raft.groups().stop(replica.group());
-            } else if (raft.holds(replica.group())) {
-              throw new IOException("shard %d is being given to this server".formatted(shard));
-            }
-            if (applied(shard) != applied) {
-              repair.restartSoon(replica);
-              throw new IOException(
-                  "shard %d still gets entries, and leaves after that".formatted(shard));
-            }
-            repair.forget(replica);
-            replica.replace(replica.newStateMachine());
-            closing.close();
-          });
-    } finally {
-      replica.replacing.unlock();
-    }
-    left.delete();
-    log.info("shard {} has left this server", shard);
+    removal.run(shards.get(shard), applied);
   }
 
   /** Index of the last entry that a shard has applied here, also if it is stopped. */
   public long applied(int shard) {
-    TermIndex last = shards.get(shard).stateMachine().getLastAppliedTermIndex();
-    return last == null ? -1 : last.getIndex();
+    return ReplicaRemoval.applied(shards.get(shard));
   }
 
   /** Ratis's part in the group of a shard; for tests. */

@@ -49,6 +49,24 @@ class DamagedNewReplicaTest {
     }
   }
 
+  /** Its disk is full, say, and the shard was placed elsewhere before it got a log again. */
+  @Test
+  @Tag("long")
+  void databaseWithoutALogCanLeave(@TempDir Path directory) throws IOException {
+    DataFiles.Replica files = new DataFiles(directory.resolve("d")).shard(0);
+    Files.createDirectories(files.database());
+    try (LocalNodes nodes = new LocalNodes(directory)) {
+      nodes.join("d");
+      ClusterNode d = nodes.node("d");
+      assertThat(d.notLed()).containsExactly(0);
+
+      d.leave(0, d.applied(0));
+
+      assertThat(files.directory()).doesNotExist();
+      assertThat(d.notLed()).isEmpty();
+    }
+  }
+
   /** The log of a replica that joins a group of one names that one alone, as here. */
   @Test
   @Tag("long")
