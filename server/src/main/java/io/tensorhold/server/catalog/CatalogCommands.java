@@ -423,7 +423,13 @@ final class CatalogCommands {
           reply.getJoinedBuilder().setFinishedAtStart(workers.finishedAtStart(request, rank));
           if (worker == null) {
             worker =
-                workers.join(request, model, rank, sessions.next(how, true), how.getIdentity());
+                workers.join(
+                    request,
+                    model,
+                    rank,
+                    sessions.next(how, true),
+                    how.getIdentity(),
+                    members.formatLevel());
             sessions.opened(worker.getSession());
             records.joined(model.id(), rank);
           }

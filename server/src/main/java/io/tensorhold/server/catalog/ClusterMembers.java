@@ -154,7 +154,9 @@ final class ClusterMembers {
     return Plan.of(
         reply -> {
           servers.remove(former);
-          draining.remove(former);
+          if (draining.remove(former) && formatLevel() >= FormatLevel.SUCCESSORS) {
+            draining.add(server.getId());
+          }
           servers.put(server.getId(), server);
           voters.replaceAll(successor);
           shards.forEach(holders -> holders.replaceAll(successor));

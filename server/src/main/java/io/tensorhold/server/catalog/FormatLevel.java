@@ -64,8 +64,14 @@ public final class FormatLevel {
   /** All servers refuse a join that is to replace a session which has a successor. */
   public static final int REJOINS = 10;
 
+  /**
+   * A worker that replaces its own session keeps its count of epochs, and a server that replaces a
+   * drained one is drained.
+   */
+  public static final int SUCCESSORS = 11;
+
   /** The highest that this release knows. */
-  public static final int LATEST = REJOINS;
+  public static final int LATEST = SUCCESSORS;
 
   private FormatLevel() {}
 

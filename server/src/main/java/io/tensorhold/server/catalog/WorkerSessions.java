@@ -150,7 +150,12 @@ final class WorkerSessions {
 
   /** Adds a session, and ends the one that holds its rank. */
   WorkerSession join(
-      JoinModelRequest request, StoredModel model, int rank, long session, String identity) {
+      JoinModelRequest request,
+      StoredModel model,
+      int rank,
+      long session,
+      String identity,
+      int formatLevel) {
     if (!ranks.containsKey(model.id())) {
       firstSessions.put(model.id(), session);
     }
@@ -158,7 +163,10 @@ final class WorkerSessions {
     CatalogWorker former = holder == null ? null : remove(holder.getSession());
     EndedRounds rounds = EndedRounds.of(0);
     if (former != null) { // its rank was never gone, nor the model without a worker
-      rounds = EndedRounds.of(former).restarted();
+      boolean goesOn =
+          request.getReplaces() == former.getSession().getSession()
+              && formatLevel >= FormatLevel.SUCCESSORS;
+      rounds = goesOn ? EndedRounds.of(former) : EndedRounds.of(former).restarted();
     } else if (!request.getAlone()) {
       rounds = gone.joined(model.id(), rank, request, earliest(model.id()));
     }

@@ -125,22 +125,7 @@ final class ClusterService extends ClusterGrpc.ClusterImplBase {
     survey.removals().requireReplaceable(request.getReplaces());
     CatalogCommand.Builder command = CatalogCommand.newBuilder();
     command.getReplaceBuilder().setFormer(request.getReplaces()).setServer(request.getServer());
-    boolean drained = catalog.state().map().getDrainingList().contains(request.getReplaces());
-    ClusterMap replaced = append(command, what).join();
-    return drained ? drainSuccessor(request.getServer().getId(), replaced) : replaced;
-  }
-
-  /** The successor is a member whether this succeeds or not. */
-  private ClusterMap drainSuccessor(String id, ClusterMap before) {
-    CatalogCommand.Builder command = CatalogCommand.newBuilder();
-    command.getDrainBuilder().setServerId(id);
-    return append(command, "server %s is drained, as the one that it replaces was".formatted(id))
-        .exceptionally(
-            failure -> {
-              log.warn("server {} is not drained any more: {}", id, Refusal.textOf(failure));
-              return before;
-            })
-        .join();
+    return append(command, what).join();
   }
 
   @Override

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import io.tensorhold.proto.v1.Consistency;
 import io.tensorhold.proto.v1.JoinModelRequest;
 import io.tensorhold.proto.v1.JoinModelResponse;
+import io.tensorhold.server.catalog.RankRounds;
 import io.tensorhold.server.catalog.log.CatalogCommand;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -15,6 +16,7 @@ import java.util.function.IntFunction;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 
 /** Which ranks are waited for between two epochs, and when a job begins anew. */
@@ -26,6 +28,29 @@ class EpochsTest extends ThreeRanks {
     command.getJoinModelBuilder().setProcess(process).setLabel("process " + process);
     command.setNewSession(catalog.state().newSession(1));
     return apply(command).getJoined().getSession();
+  }
+
+  /** Rank 1 ends its second epoch after the step after which rank 0 ends its first. */
+  @ParameterizedTest
+  @CsvSource({"10, 1", "11, 2"})
+  void withdrawingAStepIsNoRestartOnceAllServersKnowThat(int formatLevel, int epochsOfRank1) {
+    raiseFormatLevel(formatLevel);
+    long[] sessions = {joinOwnProcess(0), joinOwnProcess(1)};
+    for (int rank = 0; rank < 2; rank++) {
+      long process = 1 + model * RANKS + rank;
+      JoinModelRequest.Builder again =
+          JoinModelRequest.newBuilder().setModelId(model).setRank(rank).setReplaces(sessions[rank]);
+      again.setProcess(process).setLabel("process " + process);
+      sessions[rank] = workers.join(again.build(), 1, "").join().getSession();
+    }
+    workers.end(sessions[1], true, 1).join();
+    workers.end(joinOwnProcess(1), true, 3).join();
+    workers.end(sessions[0], true, 3).join();
+
+    assertThat(catalog.state().ranksBeside(joinOwnProcess(0)))
+        .filteredOn(one -> one.rank() == 1)
+        .singleElement()
+        .returns(epochsOfRank1, RankRounds::rounds);
   }
 
   /** As in a job that is resumed, or whose ranks first read the last step; under SSP their own. */

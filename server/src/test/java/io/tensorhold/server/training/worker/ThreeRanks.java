@@ -33,6 +33,12 @@ abstract class ThreeRanks {
     model = create("m");
   }
 
+  void raiseFormatLevel(int level) {
+    CatalogCommand.Builder command = CatalogCommand.newBuilder();
+    command.getUpgradeBuilder().setSecret(catalog.state().secret()).setFormatLevel(level);
+    apply(command);
+  }
+
   long create(String name) {
     return create(name, Consistency.BSP);
   }

@@ -61,12 +61,6 @@ class WorkersTest extends ThreeRanks {
     assertThat(catalog.state().worker(successor)).isNotNull();
   }
 
-  private void raiseFormatLevel(int level) {
-    CatalogCommand.Builder command = CatalogCommand.newBuilder();
-    command.getUpgradeBuilder().setSecret(catalog.state().secret()).setFormatLevel(level);
-    apply(command);
-  }
-
   @Test
   void absenceBeginsAnewAfterAWorkerThatNoSweepHasSeen() {
     join(0);
