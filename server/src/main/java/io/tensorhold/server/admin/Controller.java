@@ -90,10 +90,10 @@ public final class Controller implements AutoCloseable {
   /** What the last look at the disks could not do. */
   private volatile List<String> diskProblems = List.of();
 
-  /** Disks have a thread of their own: they fill up while a round waits for changes of members. */
-  private final ScheduledExecutorService loop =
-      Executors.newScheduledThreadPool(
-          2, Thread.ofPlatform().name("controller").daemon().factory());
+  private final ScheduledExecutorService loop = thread("controller");
+
+  /** Disks fill up while a round waits for changes of members. */
+  private final ScheduledExecutorService diskLoop = thread("full-disk");
 
   /** A controller of what this server leads. */
   public Controller(ClusterNode node, ClusterSurvey survey, FullDisk disk, ClusterSecret secret) {
@@ -105,9 +105,15 @@ public final class Controller implements AutoCloseable {
     this.jobs = new CleanupJobs(node, disk);
   }
 
+  private static ScheduledExecutorService thread(String name) {
+    return Executors.newSingleThreadScheduledExecutor(
+        Thread.ofPlatform().name(name).daemon().factory());
+  }
+
   /** Starts the loop. */
   public void start() {
-    var _ = loop.scheduleWithFixedDelay(this::relieveDisk, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
+    var _ =
+        diskLoop.scheduleWithFixedDelay(this::relieveDisk, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
     var _ = loop.scheduleWithFixedDelay(this::runRound, 0, PERIOD_MILLIS, TimeUnit.MILLISECONDS);
   }
 
@@ -293,8 +299,10 @@ public final class Controller implements AutoCloseable {
   public void close() {
     jobs.close();
     loop.shutdownNow();
+    diskLoop.shutdownNow();
     try {
-      if (!loop.awaitTermination(5, TimeUnit.SECONDS)) {
+      if (!loop.awaitTermination(5, TimeUnit.SECONDS)
+          || !diskLoop.awaitTermination(5, TimeUnit.SECONDS)) {
         log.warn("the controller is still busy; the server stops without it");
       }
     } catch (InterruptedException e) {
