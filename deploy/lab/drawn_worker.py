@@ -18,6 +18,7 @@ import tensorhold
 from drawn_job import RANKS, STEPS, TABLE, UNIT, Flags, Floats, Job
 
 BEGUN, ACKNOWLEDGED = 1, 2
+SHORT_DEADLINE = 2
 
 
 class Journal:
@@ -43,11 +44,12 @@ class Rank:
     def __init__(self, job: Job, rank: int, journal: Journal, rng: random.Random) -> None:
         self._job, self._rank, self._journal, self._rng = job, rank, journal, rng
         self._interruptible = False
+        self._interrupted_at = 0.0
         signal.signal(signal.SIGINT, self._interrupt)
 
     def _interrupt(self, *_: object) -> None:
         if self._interruptible:
-            self._interruptible = False
+            self._interruptible, self._interrupted_at = False, time.monotonic()
             raise KeyboardInterrupt
 
     @contextlib.contextmanager
@@ -60,7 +62,7 @@ class Rank:
 
     def run(self, contact: str) -> None:
         # A worker that can't say within its deadline that it has finished is missing for good.
-        deadline = self._rng.choice([2, 30]) if self._job.is_even else 60
+        deadline = self._rng.choice([SHORT_DEADLINE, 30]) if self._job.is_even else 60
         while True:
             try:
                 with (
@@ -91,6 +93,8 @@ class Rank:
                     pulled = self._make(worker, step, buckets)
             except KeyboardInterrupt:
                 say(f"step {step} is interrupted; last_step is {worker.last_step}")
+                if time.monotonic() - self._interrupted_at >= SHORT_DEADLINE:  # last_step may lag
+                    raise tensorhold.UnavailableError("UNAVAILABLE", "slow withdrawal") from None
                 is_fresh = True
                 continue
             except tensorhold.StepError as failure:
